@@ -245,7 +245,8 @@ class CoreView:
     idle_interval: int = 0
     """With BFT: how long a leader waits before it proposes an empty block. 0 if an idle cluster commits nothing."""
     response_time: int = 0
-    """With BFT: how long the quickest quorum takes at present to store a message and answer it. 0 if that is not known."""
+    """How long the quickest quorum takes at least to store a message and answer it, by the very latest measurements. It can be 0
+    in a quick cluster."""
 
 
 class Out:

@@ -641,6 +641,7 @@ class RaftCore:
 
     def _adapt_timeouts(self, now: int, out: Out) -> None:
         self.adaptive_timeouts.update(self.slowness.links(), self.slowness.sync_time(now), now)
+        self.follower_reads.refuse_late(self.election.leader, now, out)
         self._resume_if_heard(now, out)
 
     def _on_probe(self, sender: NodeId, message: Pulse, now: int, out: Out) -> None:
@@ -738,6 +739,7 @@ class RaftCore:
         elif self.election.leader is not None:
             heard = {self.election.leader: self.election.heard_leader_at}
         domains = self.domains.current() if leading else None
+        sync_time = self.adaptive_timeouts.sync_time if self.slowness.has_written_lately(self._now) else 0
 
         return CoreView(
             node=self.node,
@@ -766,7 +768,8 @@ class RaftCore:
             commit_domains=domains.needed if domains else 1,
             round_trips=self.slowness.round_trips(),
             timeout=self.timeouts.election,
-            sync_time=self.adaptive_timeouts.sync_time if self.slowness.has_written_lately(self._now) else 0,
+            sync_time=sync_time,
+            response_time=self.adaptive_timeouts.added_round_trip + sync_time,
             narrow_links=self._now < self.slowness.narrow_until,
         )
 

@@ -110,41 +110,42 @@ class FollowerReads:
     """The reads for which a follower has asked its leader for a read index, each with a deadline. Tokens are never reused, so a
     late answer cannot be taken for the answer to another request."""
 
-    __slots__ = ("_timeouts", "_until", "deadline")
+    __slots__ = ("_timeouts", "_waits_since", "deadline")
 
     def __init__(self, timeouts: Timeouts) -> None:
         self._timeouts = timeouts
-        self._until: dict[Token, int] = {}
+        self._waits_since: dict[Token, int] = {}
         self.deadline = NEVER
         """The earliest deadline."""
 
     def ask(self, leader: NodeId, request: ReadRequest, now: int, out: Out) -> None:
-        timeout_us = READ_INDEX_TIMEOUTS * self._timeouts.vote
-        if request.lazy:
-            timeout_us += self._timeouts.timing.heartbeat  # the leader may delay its round until the next heartbeat
-        self._until[request.token] = now + timeout_us
+        # The leader may delay the round of a lazy request until the next heartbeat.
+        self._waits_since[request.token] = now + (self._timeouts.timing.heartbeat if request.lazy else 0)
         self._update_deadline()
         out.now.append((leader, request))
 
     def answered(self, token: Token) -> bool:
         """Remove a request that has been answered. Returns False if there is no such request, for example because it was
         given up."""
-        known = self._until.pop(token, None) is not None
+        known = self._waits_since.pop(token, None) is not None
         self._update_deadline()
         return known
 
     def refuse_late(self, leader: NodeId | None, now: int, out: Out) -> None:
-        """Refuse the reads whose deadline has passed."""
-        for token in [token for token, until in self._until.items() if until <= now]:
+        """Refuse the reads that have waited too long by the present time-outs. So call it also when those have changed."""
+        for token in [token for token, since in self._waits_since.items() if since + self._timeout_us() <= now]:
             sometimes("a read barrier is given up: the leader does not answer")
-            del self._until[token]
+            del self._waits_since[token]
             out.refused_reads.append((token, Refusal(RefusalCode.NO_QUORUM, "the leader did not answer a read barrier", leader)))
         self._update_deadline()
 
     def refuse_all(self, refusal: Refusal, out: Out) -> None:
-        out.refused_reads.extend((token, refusal) for token in self._until)
-        self._until = {}
+        out.refused_reads.extend((token, refusal) for token in self._waits_since)
+        self._waits_since = {}
         self._update_deadline()
 
     def _update_deadline(self) -> None:
-        self.deadline = min(self._until.values(), default=NEVER)
+        self.deadline = min(self._waits_since.values()) + self._timeout_us() if self._waits_since else NEVER
+
+    def _timeout_us(self) -> int:
+        return READ_INDEX_TIMEOUTS * self._timeouts.vote

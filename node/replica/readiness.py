@@ -81,7 +81,6 @@ class Readiness:
 
         if self._wants_trial:
             self._wants_trial = False
-            self._queries.repeat_barrier(now)
             if view.role == "leader":
                 self._digests.wake()
             elif view.leader is not None and view.leader != view.node:
@@ -125,8 +124,9 @@ class Readiness:
         round_trip_us = round_trip_to_quorum(view, quorum_size) if view.round_trips else NEVER
         if round_trip_us != NEVER:  # otherwise the last one stays, because a narrow link is silent during each long message
             to_leader_us = view.round_trips.get(view.leader or "", 0)
-            # With BFT, the shortest recent round trips show only after many of them that the links have become slow.
-            self._round_trip_us = max(round_trip_us, to_leader_us, view.response_time - view.sync_time)
+            self._round_trip_us = max(round_trip_us, to_leader_us)
+        # The shortest recent round trips show only after many of them that the links have become slow.
+        self._round_trip_us = max(self._round_trip_us, view.response_time - view.sync_time)
 
         # When a slowness has just ended, the last barrier is still one of the slow ones.
         silence_us = SILENCE_US + BARRIER_STEPS * (self._round_trip_us + self._sync_us)

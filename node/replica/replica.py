@@ -831,6 +831,7 @@ class Replica:
             out.changed = False
             self._view_changed()
             self._lag.look(self.view, now)
+            self.readiness.look(self.view, now, self._effects)
 
     def _pass_view_to_batcher(self, view: CoreView) -> None:
         self.writes.leader = view.leader

@@ -33,8 +33,6 @@ RETRY_US: Final = 20_000
 """Microseconds to wait after a refused barrier before asking for the next one."""
 OVERLAP_US: Final = 50_000
 """When a barrier has been in progress for this many microseconds, the next one no longer waits for it."""
-REPEAT_US: Final = 1_000_000
-"""`QueryScheduler.repeat_barrier` takes a barrier for lost after this many microseconds."""
 BARRIER_STEPS: Final = 8
 """Two barriers in a row take up to this many round trips and writes to disk, until the state has reached their index."""
 MAX_ASKED: Final = 16
@@ -229,10 +227,10 @@ class QueryScheduler:
         self._early: list[PendingQuery] = []  # queries for an entry that is not applied yet
         self.early_index = NEVER
         """The lowest entry that a query waits for. NEVER if there is none."""
-        self._needs_barrier = False
-        """Whether a barrier must be requested although no query waits for it: the last one may be lost, or a query has begun to
-        wait for an entry. When a Raft leader is asked for a barrier, it immediately sends a heartbeat, which tells this node
-        which entries are committed."""
+        self._lacks_entry = False
+        """Whether a barrier must be requested because a query has begun to wait for an entry. The query does not need the barrier
+        itself. But when a Raft leader is asked for a barrier, it immediately sends a heartbeat, which tells this node which
+        entries are committed."""
         self._asked: dict[Token, Barrier] = {}  # the barriers in progress, oldest first
         self._token = first_token
         self.due: int | None = None
@@ -315,23 +313,9 @@ class QueryScheduler:
         self._token += 1
         self._next_pace = now + self.pace
         self._asked[self._token] = Barrier(now, self._waiting, lazy=not self._is_wanted())
-        self._waiting, self._needs_barrier = [], False
+        self._waiting, self._lacks_entry = [], False
         self.due = None
         return self._token
-
-    def repeat_barrier(self, now: int) -> None:
-        """Request another barrier if the last one may be lost. After a trouble, the core may need long to give it up."""
-        if not (self._asked and self.may_overlap):
-            return
-        token = max(self._asked)
-        if self._asked[token].queries or now - self._asked[token].asked_at < REPEAT_US:
-            return
-
-        # The oldest barrier stays, because the cluster may only be slow.
-        if len(self._asked) > 1:
-            del self._asked[token]
-        self._needs_barrier = True
-        self.due = None
 
     def _barrier_due(self) -> int:
         """Return when the next barrier must be requested, or NEVER if one in progress must end first."""
@@ -346,7 +330,7 @@ class QueryScheduler:
 
     def _is_wanted(self) -> bool:
         """Whether a query waits for a barrier to be requested."""
-        return self._needs_barrier or bool(self._waiting)
+        return self._lacks_entry or bool(self._waiting)
 
     @property
     def lazy(self) -> bool:
@@ -529,7 +513,7 @@ class QueryScheduler:
                     refused.append((item.connection, queue_full(item.query, self.capacity)))
                     continue
                 self._early.append(item)
-                self._needs_barrier = True
+                self._lacks_entry = True
                 self._shares.take(item.owner)
                 self.early_index = min(self.early_index, item.query.min_index)
                 continue

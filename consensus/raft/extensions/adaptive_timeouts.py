@@ -23,7 +23,7 @@ from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 from consensus.patience import Patience
 from consensus.raft.election import FOLLOWER, PRECANDIDATE, Election
-from consensus.raft.extensions.probes import Link
+from consensus.raft.extensions.probes import Link, with_margin
 from consensus.raft.membership import Membership
 from consensus.raft.messages import PreVote
 from consensus.raft.persistent import PersistentState
@@ -37,7 +37,17 @@ STALL_SYNCS: Final = 4
 class AdaptiveTimeouts:
     """Sets a server's `Timeouts`, and adapts its election timer to them. Times are in microseconds."""
 
-    __slots__ = ("_election", "_for_election", "_for_stall", "_for_vote", "_state", "_timeouts", "_yielded_term", "sync_time")
+    __slots__ = (
+        "_election",
+        "_for_election",
+        "_for_stall",
+        "_for_vote",
+        "_state",
+        "_timeouts",
+        "_yielded_term",
+        "added_round_trip",
+        "sync_time",
+    )
 
     def __init__(self, state: PersistentState, election: Election) -> None:
         self._state = state
@@ -50,6 +60,8 @@ class AdaptiveTimeouts:
         self._yielded_term = 0  # the latest term in which this server has let another one go first
         self.sync_time = 0
         """The sync time of a quorum, or 0 if no quorum is heard."""
+        self.added_round_trip = 0
+        """What late links add to the round trip, according to the peers' probes. They show it sooner than the echoes."""
 
     def update(self, links: Mapping[NodeId, Link], own_sync_time: int, now: int) -> None:
         """Called with each round of probes, and whenever a peer's probe arrives very late."""
@@ -63,9 +75,9 @@ class AdaptiveTimeouts:
         self.sync_time = _of_quickest_quorum(members, syncs)
 
         echoes_need = self._longest_wait({name: link.longest_expected() for name, link in fresh.items()})
-        probing = {name: link for name, link in links.items() if link.gets_probes}
-        probes_need = self._longest_wait({name: link.expected_from_lateness() for name, link in probing.items()})
-        links_need = max(echoes_need, probes_need)
+        # The way to a peer has probably become as much longer as the way back.
+        self.added_round_trip = self._longest_wait({name: 2 * link.lateness for name, link in links.items() if link.gets_probes})
+        links_need = max(echoes_need, with_margin(self.added_round_trip))
 
         # Only echoes can show that a trouble is over. If they are missing, they may be waiting behind a backlog.
         is_exact = quorum.is_quorum(members.quorums, [node, *fresh])

@@ -170,12 +170,9 @@ class Link:
         """Return how long the next round trip may take. As in TCP (RFC 6298), a steady delay needs only a small margin, and a
         sudden one a large margin."""
         surprise = max(self._longest - self.shortest(), 0)
-        return _with_margin(self._longest) + SURPRISE_FACTOR * surprise
-
-    def expected_from_lateness(self) -> int:
-        """Like `longest_expected`, if the way to the peer has become as much longer as the way back."""
-        return _with_margin(2 * self.lateness)
+        return with_margin(self._longest) + SURPRISE_FACTOR * surprise
 
 
-def _with_margin(round_trip: int) -> int:
+def with_margin(round_trip: int) -> int:
+    """Return how long to wait for a round trip that is steady."""
     return round_trip + round_trip // 5

@@ -5,7 +5,7 @@ from raft_solo import FIVE, THREE, Solo
 
 from consensus.core import Role
 from consensus.raft import Timing
-from consensus.raft.extensions.probes import FRESH_PROBES, Echo, Link
+from consensus.raft.extensions.probes import FRESH_PROBES, Echo, Link, Pulse
 from consensus.raft.messages import PreVote, PreVoteReply, ReadRequest, RequestVote, RequestVoteReply
 
 MS, SECOND = 1000, 1_000_000
@@ -319,3 +319,18 @@ def test_a_read_barrier_waits_for_the_replies_of_slow_disks():
         solo.append("n2", 1, 0, 0)
 
     assert solo.refused == []
+
+
+def test_a_read_barrier_that_was_lost_during_a_trouble_is_given_up_as_soon_as_the_cluster_is_quick():
+    solo = Solo(timing=Timing(pulse=150 * MS))
+    measure(solo.core, syncs=dict.fromkeys(THREE, 4 * SECOND), since=solo.clock - 3 * SECOND)
+    solo.follow(1)
+    solo.core.read(7, solo.clock, solo.out)
+
+    for _ in range(30):
+        solo.later(50 * MS)
+        solo.append("n2", 1, 0, 0)
+        for peer, probe in solo.said(Pulse):
+            solo.give(peer, Echo(probe.sent_at, MS))
+
+    assert [token for token, _ in solo.refused] == [7]

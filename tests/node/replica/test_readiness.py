@@ -145,24 +145,6 @@ def test_a_question_at_a_follower_makes_an_idle_leader_propose_a_digest_entry() 
     assert (dest, leader.digests.compared_index) == ("n1", -1)
 
 
-def test_questions_repeat_a_lost_barrier_but_still_await_the_first_one() -> None:
-    follower = Node(FOLLOWER)
-    first, tokens = follower.queries.wants_barrier(follower.now), []
-    assert first is not None
-
-    # More repetitions than barriers may be in progress.
-    for _ in range(20):
-        follower.readiness.request_trial()
-        follower.wait(SECOND, barriers=False)
-        follower.readiness.request_trial()
-        follower.wait(LOOK_US, barriers=False)
-        tokens.append(follower.queries.wants_barrier(follower.now))
-    follower.queries.passed(first, 10)
-
-    assert None not in tokens
-    assert len(follower.queries.returned) == 1
-
-
 def test_full_and_failed_bft_members_add_up_although_empty_blocks_are_committed() -> None:
     member = Node(BFT_MEMBER)
     member.hear("n3", Obstacle("words of a liar"))

@@ -49,3 +49,15 @@ def test_no_node_refuses_during_a_failover() -> None:
             cluster.sleep(0.05)
             nodes = cluster.status().nodes
             assert [nodes[name].status.fields["write_obstacle"] for name in ("n2", "n3")] == [None, None]
+
+
+def test_no_node_refuses_when_links_suddenly_become_so_late_that_the_leader_steps_down_for_a_moment() -> None:
+    with VirtualCluster(nodes=3, machine="kv", seed=1, record=False) as cluster, cluster.client() as client:
+        client.submit(put(b"key", b"first"))
+        cluster.sleep(1)
+
+        cluster.delay(delay_ms=800)
+        for _ in range(60):
+            client.begin(put(b"key", b"later"))
+            cluster.sleep(0.05)
+            assert refusing(cluster) == []
