@@ -55,6 +55,8 @@ class Readiness:
         self._sync_us = 0
         self._round_trip_us = 0
         self._silence_us = SILENCE_US  # stretched by these two
+        self._has_heard_quorum = False  # whether a quorum has ever answered this node's probes
+        self._is_cut_off = False  # whether it has stopped doing so
 
         self._told = ""  # the obstacle that this node has last reported
         self._reports: dict[NodeId, tuple[str, int]] = {}  # peer -> its obstacle, and when it last reported that
@@ -125,8 +127,11 @@ class Readiness:
         if round_trip_us != NEVER:  # otherwise the last one stays, because a narrow link is silent during each long message
             to_leader_us = view.round_trips.get(view.leader or "", 0)
             self._round_trip_us = max(round_trip_us, to_leader_us)
+            self._has_heard_quorum = True
         # The shortest recent round trips show only after many of them that the links have become slow.
-        self._round_trip_us = max(self._round_trip_us, view.response_time - view.sync_time)
+        latest_round_trip_us = view.response_time - view.sync_time
+        self._round_trip_us = max(self._round_trip_us, latest_round_trip_us)
+        self._is_cut_off = self._has_heard_quorum and round_trip_us == NEVER and latest_round_trip_us <= 0
 
         # When a slowness has just ended, the last barrier is still one of the slow ones.
         silence_us = SILENCE_US + BARRIER_STEPS * (self._round_trip_us + self._sync_us)
@@ -171,7 +176,7 @@ class Readiness:
 
     def _missing_voters(self, view: CoreView, now: int) -> str:
         """On a Raft leader: name the voters that cannot store an entry, if a commit needs one of them."""
-        since = now - self._silence_us
+        since = now - SILENCE_US - BARRIER_STEPS * self._round_trip_us  # signs of life wait for no disk
         silent = [peer for peer, heard_at in view.heard.items() if heard_at < since]
         unable = [voter for voter in view.domains if voter in silent or voter in view.full or voter in view.rejoining]
         if not unable or can_commit(view, [voter for voter in view.domains if voter not in unable]):
@@ -185,8 +190,10 @@ class Readiness:
             leader = reporters[-1]
             return f"{leader} reports: {self._reports[leader][0]}"
 
+        # In a slow cluster, an election may take long. But a node whose probes get no answers need not wait for one.
         age_us = self._queries.age(now)
-        if view.leader is None and (age_us is None or age_us > self._silence_us + self._barrier_us):
+        is_overdue = age_us is None or age_us > self._silence_us + self._barrier_us
+        if view.leader is None and (is_overdue or self._is_cut_off):
             return "no leader is known; a majority of the members may be unreachable"
         return ""
 

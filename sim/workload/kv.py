@@ -96,5 +96,6 @@ def _list_bytes(ask: Ask, result: bytes) -> int:
     """Return about how long a list was after this operation on it."""
     if ask.command is None:
         return len(result)  # not decoded, because a single Byzantine node may have answered
-    code, length = msgpack.unpackb(result)
-    return int(length) if code == OK else 0
+    # A faulty cluster may answer with the result of another command. The checks report that, so the load must go on.
+    code, *rest = msgpack.unpackb(result)
+    return rest[0] if code == OK and rest and isinstance(rest[0], int) else 0

@@ -83,7 +83,8 @@ class AdaptiveTimeouts:
         is_exact = quorum.is_quorum(members.quorums, [node, *fresh])
         self._for_election.measured(links_need, now, is_exact=is_exact)
         self._for_vote.measured(links_need + VOTE_SYNCS * self.sync_time, now, is_exact=is_exact)
-        self._for_stall.measured(STALL_SYNCS * self.sync_time, now, is_exact=is_exact)
+        # It takes a round trip to learn that the other disks have become slow, too.
+        self._for_stall.measured(links_need + STALL_SYNCS * self.sync_time, now, is_exact=is_exact)
         timeouts.election = self._for_election.timeout
         timeouts.vote = self._for_vote.timeout
         timeouts.stall = self._for_stall.timeout

@@ -30,6 +30,9 @@ SILENT_PROBES: Final = 12
 """What has not been measured again after this many probes is forgotten. A silent peer has failed, and is not slow."""
 SURPRISE_FACTOR: Final = 3
 """A sudden delay is added this many times more. If a retransmission is lost too, a link stands still three times as long."""
+LONGEST_SURPRISE_US: Final = 240_000
+"""But no more than this is added, which covers one retransmission. A leader outlasts a longer delay by `resumption`, and a larger
+margin would only delay the failover if it has lost power meanwhile."""
 DISTANCE_US: Final = 24 * 3600 * 1_000_000
 """A longer round trip that has lasted for this long counts as distance. The network may have been rebuilt."""
 
@@ -168,9 +171,9 @@ class Link:
 
     def longest_expected(self) -> int:
         """Return how long the next round trip may take. As in TCP (RFC 6298), a steady delay needs only a small margin, and a
-        sudden one a large margin."""
+        sudden one a larger margin."""
         surprise = max(self._longest - self.shortest(), 0)
-        return with_margin(self._longest) + SURPRISE_FACTOR * surprise
+        return with_margin(self._longest) + min(SURPRISE_FACTOR * surprise, LONGEST_SURPRISE_US)
 
 
 def with_margin(round_trip: int) -> int:

@@ -68,7 +68,7 @@ def test_the_first_of_several_echoes_that_arrive_together_shows_how_long_a_link_
     for sent_at in (0, 150 * MS, 300 * MS, 450 * MS):
         link.echoed(Echo(sent_at, MS), 451 * MS)
 
-    assert link.longest_expected() > 3 * 451 * MS
+    assert link.longest_expected() > (451 + 200) * MS  # the next stall may last for one more retransmission
 
 
 def test_late_links_to_a_quorum_stretch_the_election_time_out_beyond_the_round_trip():

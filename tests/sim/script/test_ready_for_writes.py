@@ -61,3 +61,18 @@ def test_no_node_refuses_when_links_suddenly_become_so_late_that_the_leader_step
             client.begin(put(b"key", b"later"))
             cluster.sleep(0.05)
             assert refusing(cluster) == []
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"], ids=["the leader", "a follower"])
+def test_slow_disks_do_not_excuse_a_node_that_is_cut_off(node) -> None:
+    with VirtualCluster(nodes=3, machine="kv", seed=1, record=False) as cluster, cluster.client() as client:
+        cluster.move_leader("n1")
+        cluster.slow_disk("all", delay_ms=1000)
+        for _ in range(5):
+            client.submit(put(b"key", b"slow"))
+        assert refusing(cluster) == []
+
+        cluster.disconnect(node)
+        cluster.sleep(2.5)
+
+        assert node in refusing(cluster)

@@ -5,10 +5,10 @@ import os
 from statistics import mean
 
 import pytest
-from recurring_troubles import LATE_LINKS, SILENT_LINKS, TROUBLES, Trouble, measure, protocol_of
+from recurring_troubles import LATE_LINKS, SILENT_LINKS, TROUBLES, Trouble, Writer, highest_term, measure, protocol_of
 from troubled_failover import SHAPES
 
-from ridethrough import LocalCluster
+from ridethrough import LocalCluster, VirtualCluster
 
 SEEDS = range(1, 1 + int(os.environ.get("RUNS", "1")))
 POINTS_BEHIND = 2
@@ -32,6 +32,21 @@ def test_writes_go_on_as_soon_as_silent_links_work_again():
     service = measure("three nodes", Trouble(SILENT_LINKS, 0.4, 3), seed=1)
 
     assert max(service.troubled_s + service.after_cut_s) < 0.7
+
+
+@pytest.mark.medium
+@pytest.mark.simulation
+def test_links_and_disks_that_become_slow_together_cost_no_election():
+    with VirtualCluster(nodes=3, machine="kv", seed=1, record=False) as cluster, cluster.client() as client:
+        writer = Writer(cluster, client)
+        writer.write_for(2)
+        term = highest_term(cluster)
+
+        cluster.delay(delay_ms=300)
+        cluster.slow_disk("all", delay_ms=600)
+        writer.write_for(5)
+
+        assert highest_term(cluster) == term
 
 
 def percent_in_time(services):
