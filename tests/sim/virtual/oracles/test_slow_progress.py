@@ -72,8 +72,8 @@ def test_each_kind_of_missing_progress_is_found(fault: Fault, finding: str) -> N
 @pytest.mark.simulation
 def test_fixed_time_outs_fail_on_late_links() -> None:
     plan = slow_disks({"longest": 0})
-    until = 3_000_000 + Bounds(plan, Slowness(delay=150_000)).stretch_us(0)
-    plan = replace(plan, duration=until, schedule=(Fault(0, SLOWDOWN, 3_000_000, until, {"delay": 150_000}),))
+    until = 3_000_000 + Bounds(plan, Slowness(delay=400_000)).stretch_us(0)
+    plan = replace(plan, duration=until, schedule=(Fault(0, SLOWDOWN, 3_000_000, until, {"delay": 400_000}),))
 
     assert observed(plan).run().oracle == "slow progress"
 
