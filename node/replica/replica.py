@@ -518,7 +518,7 @@ class Replica:
             refusal = core.propose(blocks, now, self._out)
             self._effects.clients += self.writes.finish_proposal(refusal)
             self._carry_out(now)
-        queries_due = queries.deadline()
+        queries_due = queries.due or queries.deadline()  # it is seldom unknown, and this saves a call in each turn
         if now >= queries_due and not self.stopping:
             token = queries.wants_barrier(now)
             if token is not None:
@@ -604,8 +604,7 @@ class Replica:
             other = self._idle.deadline
             if other < due:
                 due = other
-            known = self.queries.due
-            other = known if known is not None else self.queries.deadline()
+            other = self.queries.due or self.queries.deadline()
             if other < due:
                 due = other
         if self._does_chores and self._digest_schedule.deadline < due and self._may_propose_digest():

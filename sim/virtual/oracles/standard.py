@@ -617,8 +617,8 @@ class DivergenceIsFound(Oracle):
             own = digests.get(host.name)
         if own is None or replica is None or replica.quarantined or newest <= self._replaced.get(host.name, 0):
             return
-        others = list(digests.values())
-        if any(digest != own and others.count(digest) >= self._majority for digest in others):
+        differing = [digest for digest in digests.values() if digest != own]
+        if differing and max(map(differing.count, differing)) >= self._majority:
             self.violated(f"{host.name} still serves, though a majority has another state at index {newest}", host.name)
 
 

@@ -187,7 +187,10 @@ class LastingRounds:
             nonlocal since, term, before
             if self._term() != term:
                 since, term, before = world.timeline.now, self._term(), [client.done for client in world.clients]
-            return have_written() and world.timeline.now - since >= REST_US
+            if world.timeline.now - since < REST_US:
+                check()
+                return False
+            return have_written()
 
         self._demand(have_written, "no progress", world.plan.patience)
         self._demand(at_rest, "the elections have not come to an end", REST_TIMEOUT_US)
@@ -245,7 +248,7 @@ class LastingRounds:
         return [name for name, host in self._world.hosts.items() if not host.lost]
 
     def _term(self) -> int:
-        return max(host.view.term for host in self._world.hosts.values() if host.view is not None)
+        return max([host.view.term for host in self._world.hosts.values() if host.view is not None])
 
 
 def _reached(name: str, nodes: Sequence[str], cut: Sequence[Link]) -> list[str]:
