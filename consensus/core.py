@@ -42,8 +42,6 @@ Ordering rules. Comments, tests and documents refer to them by number.
    protocols must resend.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The error for stored data that a later release has written, and its messages. `node.formats` checks versions with them."""
 
-from __future__ import annotations
-
 import reprlib
 
 

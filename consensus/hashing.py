@@ -3,8 +3,6 @@
 Everything that is hashed says which of the two applies to it: a log entry by its kind, a client's signature by its length. So a
 log can be read without knowing the settings of its cluster, and may contain both. All other hashes are SHA-256."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Final
 

@@ -5,8 +5,6 @@ replace, and every supervisor would take a second longer to start. Like `moved.p
 packages need it.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 

@@ -7,8 +7,6 @@ never on the path of every heartbeat. A mark's name is a literal string, a short
 place only.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _reached: Final[dict[str, int]] = {}

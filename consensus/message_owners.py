@@ -4,8 +4,6 @@ A protocol does not list its messages, and its module does not tell them either:
 test imports several. So the messages of a protocol are the classes that its code names.
 """
 
-from __future__ import annotations
-
 import dis
 import gc
 import sys

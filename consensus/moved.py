@@ -5,8 +5,6 @@ too. All three packages install the hook. It is here because they may all import
 it names is imported before someone asks for it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from contextlib import suppress

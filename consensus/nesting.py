@@ -7,8 +7,6 @@ separately, so it would spend seconds on 8 MiB of empty lists, and deliver value
 Here every container is counted before its elements are read.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from functools import cache

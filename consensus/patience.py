@@ -9,8 +9,6 @@ Only what has happened counts, never what has failed to happen. Silence therefor
 partition the time-outs are as short as before it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 LONGEST_US: Final = 20_000_000

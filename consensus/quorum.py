@@ -4,8 +4,6 @@ While the members of a Raft cluster change, a decision needs two majorities: one
 quorum is defined by one or more groups, and must contain a majority of each. A member with several votes is in its group several
 times."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 

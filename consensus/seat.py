@@ -4,8 +4,6 @@ The committee says who the members are and how many make a quorum. The seat adds
 and the check that a payload was signed by clients. Real nodes use Ed25519, and the simulator uses a much cheaper substitute.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Final
 

@@ -4,8 +4,6 @@ protocols (`node.replica.output_check`). `consensus.wire` checks a message only 
 docs/reference/plugins.md has these rules as a table.
 """
 
-from __future__ import annotations
-
 import inspect
 import reprlib
 from collections.abc import Callable

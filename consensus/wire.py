@@ -8,8 +8,6 @@ Kinds: 1-19 Raft, 20-39 the BFT protocol, 40-59 connections, state hashes and sn
 protocols defined outside this repository. Several of those may use the same kinds in one process (`adopt`).
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Collection, Mapping
 from types import CodeType

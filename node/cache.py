@@ -1,8 +1,6 @@
 """The cache folder, for files that take long to make and can be made again. Nothing is ever written into the installed package:
 it may be read-only, and pip would leave such files behind."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Sequences for snapshots that are too large to be held in memory beside the state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from typing import Any, Final

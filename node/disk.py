@@ -10,8 +10,6 @@ A full disk is a normal state, not a failure. An `Append`, `Create` or `Rename` 
 nothing, and can be repeated later. For data that must not wait, such as votes, space is reserved in advance (`Create.reserve`,
 `Reserve`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol

@@ -3,8 +3,6 @@
 The I/O code around the pure replica is called the *shell*. It is `node/io/server/server.py`, or the simulator. The shell calls
 the replica in *turns* (`node.replica.replica.Replica.turn`), and each turn returns an `Effects` object."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from typing import Any
 

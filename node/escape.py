@@ -3,8 +3,6 @@
 Shell lines are made with `shlex`, TOML with `node.io.documents.dump`, and values in YAML are written as JSON.
 """
 
-from __future__ import annotations
-
 import re
 from html import escape as _html
 from typing import Final

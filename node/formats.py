@@ -1,7 +1,5 @@
 """Refuses stored data that a later release has written. docs/reference/formats.md lists the formats and their versions."""
 
-from __future__ import annotations
-
 import reprlib
 from typing import Any
 

@@ -7,8 +7,6 @@ hashes.
 `digest` hashes all changed parts at once. If there are many, the owner can instead call `freeze`, and then `advance` repeatedly,
 with other work in between."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from hashlib import sha256
 from itertools import islice

@@ -4,8 +4,6 @@ All nodes must accept and refuse the same commands. So the limits are part of th
 them, and the limits in a node's configuration are only a proposal for such an entry. With BFT, all nodes must have the same
 limits in their configuration (`node.settings.Settings.first_limits`)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The interface of a replicated state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol

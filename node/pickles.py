@@ -1,7 +1,5 @@
 """Lets the pickles of earlier releases load, although their classes have got more fields since."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Turns numpy's values into Python's, without importing numpy. They overflow and round differently, and no encoder takes them."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

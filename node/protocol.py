@@ -8,8 +8,6 @@ Three terms are used throughout:
 - A client numbers the commands of its *session*, so that a retried command is not applied twice (`node.state.sessions`). A number
   is *settled* when the client has its outcome and will not retry it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Final

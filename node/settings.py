@@ -1,7 +1,5 @@
 """Settings of a replica."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

@@ -4,8 +4,6 @@ There is no fixed limit for each owner: a single owner may use everything while 
 owner with the most must give some back to those with less. So a client that asks for too much is refused, and the others are
 served."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

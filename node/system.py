@@ -4,8 +4,6 @@ Simulations, checks and clients run on all three, so they come here for locks, s
 need calls Linux directly, and portable code does not import it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -1,7 +1,5 @@
 """Puts numbers into words, for messages and reports."""
 
-from __future__ import annotations
-
 
 def plural(noun: str, count: int) -> str:
     """Return a noun with a regular plural in the form that suits `count`, such as `node` or `nodes`."""

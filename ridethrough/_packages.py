@@ -1,7 +1,5 @@
 """Imports from the packages behind `ridethrough`. Their names are common ones, so a user's file may hide one of them."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from importlib.util import find_spec

@@ -4,8 +4,6 @@ of this package.
 Every run of pytest imports this file, so the rest of the project is imported only when a test asks for a cluster.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

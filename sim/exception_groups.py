@@ -1,7 +1,5 @@
 """Errors from trio's tasks arrive in exception groups, which may contain other groups. These functions look into them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 

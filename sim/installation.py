@@ -1,7 +1,5 @@
 """Where this copy of the project is: in a checkout, or installed as a package. Imports no module that can be compiled."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

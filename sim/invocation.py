@@ -5,8 +5,6 @@ told apart by `sys.argv[0]`, which worker processes and the processes of mutants
 first.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

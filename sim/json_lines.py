@@ -1,7 +1,5 @@
 """Reads files to which another process appends lines of JSON."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

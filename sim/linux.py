@@ -1,7 +1,5 @@
 """The one place that refuses real processes on other systems. Simulation must never depend on this check."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any, NoReturn

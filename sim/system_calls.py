@@ -1,7 +1,5 @@
 """The few system calls that Python does not offer: mounting, namespaces, privileges, files in memory, and loop devices."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -1,7 +1,5 @@
 """Turns the values that a caller has, such as numpy's numbers or a class, into those that the rest of the project works with."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import hashlib

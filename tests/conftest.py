@@ -1,7 +1,5 @@
 """Command-line options, signals, skips and the sharing of cores for all tests."""
 
-from __future__ import annotations
-
 import gc
 import os
 import re

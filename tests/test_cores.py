@@ -1,7 +1,5 @@
 """Tests that a test which asks to be alone is alone, with real workers."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Every object that holds a verdict has `passed`, is false unless it has passed, and says why in its `repr`."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Simulation needs neither Linux nor a compiler, and real processes say that they need Linux."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

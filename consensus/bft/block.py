@@ -12,8 +12,6 @@ replica needs only the parent to verify or create a block. Every voter computes 
 A leader has little to choose. It picks the batches of its block, and which votes it shows in the parent's certificate.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any, Final

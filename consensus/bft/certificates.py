@@ -5,8 +5,6 @@ the round up, because its leader takes too long. A *checkpoint certificate* cont
 Certificates are sent and stored as bytes. `CertificateVerifier` caches the verified ones by these bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import lru_cache

@@ -15,8 +15,6 @@ the order of the committee. A skipped member then gets no turn for the next `Tim
 been missing in the last `Timing.exile` blocks gets no turn until it votes again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -2,8 +2,6 @@
 counted separately from Byzantine ones, which may do anything (Clement et al., "UpRight", SOSP 2009).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final

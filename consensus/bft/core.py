@@ -13,8 +13,6 @@ rest to its parts, which the package's docstring lists. All parts belong to one 
 No part calls the core. They only ask it who leads a round (`BftCore.leader`).
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterable, Sequence

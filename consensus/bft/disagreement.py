@@ -1,8 +1,6 @@
 """Tells an operator why the members cannot sign a common checkpoint. A certificate needs a quorum whose states have the same
 digest, and whose snapshots have the same bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

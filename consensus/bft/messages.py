@@ -18,8 +18,6 @@ A node verifies signatures in the same loop in which it votes. These limits keep
   thousand levels deep, could stop every node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

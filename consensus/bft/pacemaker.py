@@ -6,8 +6,6 @@ to the next leader, which then still has time to propose. If the next leader col
 send their votes to all after 20 ms.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.bft.policy.waits import Waits

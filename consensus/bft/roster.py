@@ -1,8 +1,6 @@
 """A roster describes the committee of one epoch in full: who the members are, their keys, and where they can be reached. It is
 what members consent to when the committee changes, and what members and clients keep of it (`lineage`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256

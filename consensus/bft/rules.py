@@ -26,8 +26,6 @@ The proof requires that `Safety` is durable before any message that depends on i
 keeps the rules after it has lost its disk.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from consensus.bft.certificates import TimeoutCertificate

@@ -6,8 +6,6 @@ bugs: in raijin (#17), two types of statement had the same signed bytes; in comm
 contain their epoch.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import OrderedDict
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """What a member reports about itself and the others, for its status and its alarms. The protocol never uses these reports."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -3,8 +3,6 @@
 In each *round*, one member, the leader, may propose a *block*. The block puts *batches* of client commands in order.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -4,8 +4,6 @@ Most votes go to all members, so that each of them can commit as early as possib
 entries are committed, its votes commit nothing. Only the next leader needs them, and it shows them to all in its proposal. So the
 other members get such a vote only if the next round has not ended after `Timing.linger`: the next leader may have failed."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from consensus.bft import rules

@@ -6,8 +6,6 @@ V2  A later vote or timeout that contradicts the first one is not counted. Both 
 V3  Only votes and timeouts with a verified signature get into a certificate.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ Messages in `Out.wait` leave when everything that was recorded before them is du
 ordering rules in `consensus.core` say which messages must wait.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final

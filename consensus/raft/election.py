@@ -7,8 +7,6 @@ on slow disks would start term after term, and never see the answers. So a candi
 on disk.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """How a follower handles its leader's entries and snapshots. The functions work on the follower's `PersistentState`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ A `LeaderState` object is created when a server wins an election and serves only
 one term as leader to the next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from consensus import quorum

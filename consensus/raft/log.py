@@ -8,8 +8,6 @@ Some entries contain a *membership*: the members of the cluster from that entry 
 entry with a membership is truncated, the previous membership applies again.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from typing import Final
 

@@ -1,7 +1,5 @@
 """How a leader carries out a change of the members (`consensus.raft.membership` has the steps)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

@@ -20,8 +20,6 @@ The paper leaves some questions open, which we answer like this:
 - A name is never used twice. A server with an empty disk has forgotten its votes, so it comes back as another member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum

@@ -3,8 +3,6 @@
 No message names its sender: the receiver knows it from the connection's TLS certificate.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from consensus.raft.records import Stamp

@@ -8,8 +8,6 @@ The paper's servers stand still until a write has finished. Ours go on, so the s
 - A node applies an entry only when it is on its own disk, even if the other nodes have already committed it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What a leader knows about one peer, and how the peer's replies change it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from enum import IntEnum

@@ -11,8 +11,6 @@ An idle node also asks the leader for its commit index, to learn how old its own
 request, so it starts no round of its own, and is answered with the next one.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.core import NEVER, NodeId, Out, Refusal, RefusalCode, Token

@@ -1,7 +1,5 @@
 """The records that Raft writes to its journal (the server's write-ahead log), and how the state is rebuilt from them."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ If a part of the disk is damaged, the server starts without the entries in it, a
 forget that it had acknowledged them, or how it has voted. Every batch of records repeats both (`records.PROMISE`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from consensus.core import EntryKind, Record, SnapshotMeta, entry_kind, entry_payload, entry_position

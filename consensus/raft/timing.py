@@ -1,7 +1,5 @@
 """Timeouts and limits of a Raft server, and the exception that stops it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Small clusters in which `ridethrough partition exhaust` finds the bugs that the pages of this folder tell about."""
 
-from __future__ import annotations
-
 from sim.explore.exhaust.scopes import Disk, Scope
 
 TWO_CANDIDATES = Scope(

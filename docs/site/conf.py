@@ -1,8 +1,6 @@
 """Settings of the documentation site, which `make docs` builds with Sphinx from the same Markdown files that a repository browser
 shows."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Sphinx extension: the navigation of the site has the headings and links of docs/README.md."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Sphinx extension that draws the Mermaid sequence diagrams in the documentation as SVG, without Mermaid."""
 
-from __future__ import annotations
-
 import re
 from html import escape
 from typing import Any

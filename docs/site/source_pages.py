@@ -1,7 +1,5 @@
 """Sphinx extension: a link to a file or folder of the repository leads to a page that shows it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from html import escape
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Finds out how to reach a cluster. Operations that only talk to the nodes need nothing else, so they work with a local cluster's
 folder, with the operator's folder of a deployed one, and with a client's folder."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Tells an operator which members have yet to rejoin, and whom the writes wait for meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from node.replica.status import StatusFields, is_rejoining

@@ -1,7 +1,5 @@
 """Runs a trio function as a blocking call, also in a thread that runs an event loop, as a notebook's and a trio test's do."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Keeps the members current in the `client.toml` that an operator has made for further clients, in `clients/NAME/`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

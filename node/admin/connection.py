@@ -1,7 +1,5 @@
 """Opens the client with which an operation talks to a running cluster, and turns its errors into ClusterError."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from dataclasses import replace

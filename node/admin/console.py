@@ -1,7 +1,5 @@
 """Prints tables, colours and progress with rich. Only styles format anything: a text is shown as it is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any

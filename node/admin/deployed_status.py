@@ -1,7 +1,5 @@
 """The status of a deployed cluster. No supervisor knows its power and its processes, so there is only what the nodes answer."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The error of all operations on a cluster, and the exit codes of the commands that perform them."""
 
-from __future__ import annotations
-
 USAGE, NOT_RUNNING, FAILED = 2, 3, 1
 """Invalid input, cluster not running or unreachable, and a failed check or operation."""
 

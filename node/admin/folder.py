@@ -5,8 +5,6 @@
 - `clients/default/` and so on: `cert.pem` and `key.pem`
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

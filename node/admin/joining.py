@@ -4,8 +4,6 @@ The members alone do not tell whether an `add` repeats one that was killed, or a
 what it was asked for before it changes anything, and deletes that as its last step. Callers hold the folder's lock.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from dataclasses import dataclass

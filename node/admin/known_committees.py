@@ -1,8 +1,6 @@
 """What the folder of a BFT cluster knows of its committees, for the tools that verify proofs, backups and disks. The running
 cluster may be further. These tools then follow its handovers from the newest committee in the folder."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from pathlib import Path
 

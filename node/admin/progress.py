@@ -1,7 +1,5 @@
 """Shows the progress of long operations on standard error."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Checks a proof that an entry of a BFT cluster's log is final, without contacting a node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

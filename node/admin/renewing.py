@@ -9,8 +9,6 @@ Commands take turns, by a lock on the authority's folder. Otherwise one revocati
 sign a key again that has just been revoked.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The results that operations have with every kind of cluster. Their fields are the keys that the commands print with --json."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

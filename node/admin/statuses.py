@@ -1,7 +1,5 @@
 """Asks the nodes of a cluster for their statuses, and works out from these who leads and who lags."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 
 import trio

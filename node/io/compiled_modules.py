@@ -4,8 +4,6 @@
 Python would always take them, because a plugin cannot inherit from a compiled class. A process must install the hook before it
 imports any of them, so this module imports none."""
 
-from __future__ import annotations
-
 import ctypes
 import importlib.abc
 import importlib.machinery

@@ -5,8 +5,6 @@ The encodings and line ends of usual editors are accepted. The syntax is that of
 same file; where a word processor or a habit has broken it, the message names the cause.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import re

@@ -4,8 +4,6 @@ Everything is written under another name, synced, and then renamed. So after a k
 its new content, and a new folder is absent or complete.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

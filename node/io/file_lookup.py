@@ -6,8 +6,6 @@ functions here say "absent" only if the operating system does, and raise every o
 keeps the others out of the packages that handle data, keys and backups.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

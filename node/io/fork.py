@@ -4,8 +4,6 @@ A child has only the thread that forked, but a copy of everything else. A lock t
 descriptor keeps the parent's connection open, or its file locked. And the parent's clean-up runs a second time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

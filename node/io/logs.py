@@ -3,8 +3,6 @@
 Import this module before any other that imports structlog: see `_import_structlog`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

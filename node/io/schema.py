@@ -10,8 +10,6 @@ The fields of a dataclass are the keys of a table. A field's type says what its 
 the check of a type by a `Check`, by `ParsedText` or by `Keys`. The field of a key such as `from` is called `from_`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import difflib
 import os

@@ -1,8 +1,6 @@
 """Prints plain text. All commands print with `echo` or `node.admin.console`, so no text from a file, an option or a cluster can
 control a terminal."""
 
-from __future__ import annotations
-
 import io
 import sys
 

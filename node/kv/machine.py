@@ -1,7 +1,5 @@
 """The state machine of the key-value store: see `node.kv`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import sha256

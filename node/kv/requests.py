@@ -1,7 +1,5 @@
 """Makes the commands and queries of the key-value store, and reads the answers. `node.kv` describes the format."""
 
-from __future__ import annotations
-
 import reprlib
 from typing import Final, Protocol
 

@@ -3,8 +3,6 @@
 This module is never compiled (`sim.native`). Snapshots are encoded in a thread beside the node's main loop, and a loop in
 compiled code would keep Python's global lock until it ends."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 from zlib import crc32

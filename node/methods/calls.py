@@ -4,8 +4,6 @@ These are stored formats, encoded by `node.methods.values`. A call is the tuple 
 (RETURNED, value), or (COMMAND_RAISED or QUERY_RAISED, name of the method, name of the exception's class, its text).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final, NamedTuple
 

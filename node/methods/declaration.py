@@ -1,7 +1,5 @@
 """The base class and the decorators with which a user declares a state machine, and the rules for such a class."""
 
-from __future__ import annotations
-
 import dis
 import inspect
 from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet

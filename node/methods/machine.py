@@ -1,7 +1,5 @@
 """Runs a user's `StateMachine` as a `node.machine.Machine`."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Sequence
 from hashlib import sha256

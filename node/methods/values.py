@@ -12,8 +12,6 @@ the extension type 0. A container is an array that begins with its tag:
     [0, number]                     the same object as an earlier mutable container, counted in the order in which they end
 """
 
-from __future__ import annotations
-
 import reprlib
 from collections import Counter, OrderedDict, defaultdict, deque
 from typing import Any, Final

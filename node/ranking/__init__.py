@@ -33,8 +33,6 @@ The modules `commands`, `queries` and `settings` do not import numpy, so that cl
 numpy, and making one loads the compiled arithmetic. This package may import `consensus` and all of `node` except `node.io`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 

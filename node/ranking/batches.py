@@ -1,7 +1,5 @@
 """Divides many rows into commands that are small enough for a node."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final

@@ -29,8 +29,6 @@ byte for byte like a node that does not know them.
 
 A result is [status, *fields]. With a status other than OK there is one field, a text, and the command has changed nothing."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The unit is the time that one byte of an OBSERVE command takes. The estimates decide how many commands share a log entry and a
 turn. They are no part of the replicated state, so they may differ between releases."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache

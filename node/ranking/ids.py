@@ -7,8 +7,6 @@ In the model's tables, an integer stands for each id: its *code*. The code of an
 id is FIRST_TEXT + the row number of that user or item. So the compiled loops handle only integers. With the rules 3, the code of
 an item also has its birth, in the bits above the row number. Codes decide between equal scores, so the older item comes first."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 Id = int | str

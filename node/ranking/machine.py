@@ -2,8 +2,6 @@
 user or an item in the model's tables. A published *version* is a copy of these tables that never changes. The *live* version is
 the tables themselves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial

@@ -13,8 +13,6 @@ SIMILAR  [5, item, k, candidates | nil, exclude | nil, version]            -> li
 
 A query that uses no optional field is understood by every release."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Settings of the ranking machine: table sizes and the learning rule. All numbers are integers."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields, replace

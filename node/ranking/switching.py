@@ -1,7 +1,5 @@
 """How a cluster gets to a later model or later rules: which commands older nodes lack, and the first command of a new cluster."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The queue of committed log entries that are not applied yet. It is adjusted when a snapshot replaces the state."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

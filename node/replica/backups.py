@@ -6,8 +6,6 @@ not need the leader, and adds nothing to the log. It costs this node one snapsho
 In a BFT cluster, the snapshot is one that a quorum has signed already. The operator fetches the blocks after it with
 `HistoryRequest` (`node.admin.backup.bft_download`)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.core import Core

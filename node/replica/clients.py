@@ -1,7 +1,5 @@
 """The client side of a replica: accepts or refuses clients' requests, and sends the replies to the right connections."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,8 +1,6 @@
 """Answers the requests about the committee of a BFT cluster: an operator's request to change it, and clients' questions about
 the committees that have followed the one they know (`consensus.bft.epochs.lineage`)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 

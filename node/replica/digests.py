@@ -8,8 +8,6 @@ While the code of a user's machine is changed on one node after the other, repli
 results that clients have got must stand, so the node that has acknowledged them overrules members with other code.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

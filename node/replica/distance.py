@@ -5,8 +5,6 @@ quorum. A node that is sick itself is called slow by the protocol. And under ove
 keep growing, whereas a distance stays the same.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,8 +1,6 @@
 """Hashes a snapshot without storing it, when the core of a BFT log wants to know whether its committee could hand over
 (`consensus.bft.epochs.dry_run`). The work is done where real snapshots are made, so the node goes on serving."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from consensus.core import NEVER, ChangesCommittee

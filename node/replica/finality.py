@@ -13,8 +13,6 @@ signed the blocks (`consensus.bft.epochs.lineage`).
 
 No function does I/O. A proof is transferred as JSON (`to_json`, `from_json`), with bytes in hexadecimal."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Callable, Sequence

@@ -15,8 +15,6 @@ For the same reason, laps cannot find a voter that every quorum needs: nothing i
 stopped, the voters that lack the first uncommitted entry are behind, too.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final
 

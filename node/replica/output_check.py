@@ -1,8 +1,6 @@
 """Checks what the core of a plugin protocol wants to send and to store, so that a mistake is reported at the node that makes it,
 and as the protocol's. The built-in protocols run without these checks."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 

@@ -10,8 +10,6 @@ made. A BFT client needs the same result from several members, so there it is an
 A node without any check cannot tell whether its code is new, so it asks, too. But its peers may run a release that does not
 answer. So it waits for them only briefly, unless some of them turn out to have checks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace

@@ -14,8 +14,6 @@ The times grow with the round trips and syncs of a slow cluster. A sync counts o
 because a disk that hangs would otherwise excuse itself for ever.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

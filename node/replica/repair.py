@@ -8,8 +8,6 @@ again.
 A replica whose replay contradicts its checks is quarantined, too (`node.replica.replay`). It writes that file only when a peer's
 snapshot arrives. Until then its disk is right, and a start with the earlier code must simply work."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -9,8 +9,6 @@ process at once, and a power cut from the next sync on.
 
 At an orderly shutdown the node saves its state. The next start then has nothing to replay, which is how the code can change."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial

@@ -28,8 +28,6 @@ replay                         a user's machine whose code may have changed sinc
 output_check                   the messages and records of a plugin's core
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Final

@@ -6,8 +6,6 @@ with a majority of the disks nothing is lost, unless some are older copies. With
 Nothing on the disks is changed. The rebuilt state becomes the first snapshot of a *new* cluster. The old nodes cannot join that
 one, because it has another id. If they could, two majorities might exist."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

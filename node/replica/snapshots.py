@@ -8,8 +8,6 @@ A replica asks its peers in three cases: its own state is wrong (`node.replica.r
 without entries that its peers have only in a snapshot (`consensus.raft.extensions.log_lending`). A follower that is far
 behind need not ask: its leader offers a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

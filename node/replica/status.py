@@ -1,7 +1,5 @@
 """The status that a node reports about itself, to operators and their programs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, TypedDict
 

@@ -1,7 +1,5 @@
 """Which members have failed as far as one node knows, and which further failures would stop writes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -13,8 +13,6 @@ a gap ends the tunnel. The client then sends its unanswered commands again, as a
 
 Between nodes, tunnels use the connections for snapshots (`Effects.bulk`), so that heartbeats never queue behind them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ An entry travels in one piece, so a long one holds up a narrow link. But with sh
 commits a seventh less. So blocks are short until the cluster has shown that it commits a longer one in a few dozen milliseconds.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SHORT_BYTES: Final = 64 << 10

@@ -10,8 +10,6 @@ Three things keep a node of an older release from applying a log differently fro
    holds for a node that is started on its own disk, or that gets the entry before the others have applied it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ so the nodes must answer from the same entry. The client names an entry slightly
 pins the query until its state has reached that entry, and answers it before it applies the next one
 (`node.requests.queries.PinnedQueries`)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 HOLD_US: Final = 50_000

@@ -11,8 +11,6 @@ The model serves its queue in the order of arrival. Serving the newest request f
 outage, and late requests leave the queue cheaply anyway.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace

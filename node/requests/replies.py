@@ -1,7 +1,5 @@
 """Rules for replies on any way to a client: how long they may be, and which of them count against the client."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from consensus import wire

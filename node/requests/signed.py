@@ -8,8 +8,6 @@ If a client repeats a request whose commands have all been applied, the node ans
 This is necessary, because the log accepts the same bytes only once: a client that missed the first answer would never get
 another."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.marks import sometimes

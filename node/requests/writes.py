@@ -5,8 +5,6 @@ A *block* is the payload of one log entry. It consists of *groups*. A group is o
 (`node.state.blocks`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final

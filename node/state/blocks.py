@@ -20,8 +20,6 @@ A BFT log holds signed groups and the last two only (`node.state.signed_requests
 holds no signed groups. `owner` is the `role/name` of the client that opened the session. Groups written before sessions had
 owners lack this field; their owner is the empty name, which no client has."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Checks what the methods of a user's state machine return, so that a mistake is named where it is made."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence, Set
 from numbers import Real
 from typing import Any, Final

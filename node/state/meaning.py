@@ -1,8 +1,6 @@
 """Hashes of what commands have meant on a user's machine. They leave out the texts of exceptions, which change with the author's
 wording and with the version of Python."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from hashlib import sha256
 from typing import Final

@@ -16,8 +16,6 @@ Followers measure the idle time, too, so that sessions expire even if the leader
 measure again. So a session may expire later than after `session_ttl_s`, but never earlier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import sha256

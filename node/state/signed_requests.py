@@ -5,8 +5,6 @@ The node that proposes a batch of requests (the payload of a log entry) may be B
 and the type of the request, so nobody can use the signature for anything else. Each session has a new number, so an old signature
 is not valid in a later session."""
 
-from __future__ import annotations
-
 import struct
 from collections import OrderedDict
 from collections.abc import Callable, Sequence

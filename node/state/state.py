@@ -4,8 +4,6 @@ The *chain value* is a hash over the whole log: that of entry i is the hash of (
 that of index 0 is 32 zero bytes. The entry's kind determines the hash function (`consensus.hashing`). Two nodes with the same
 chain value at the same index have the same log up to there."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

@@ -8,8 +8,6 @@ state.
 When a snapshot is done, disk space for the next one is reserved. Without the reserve, a node with a full disk could never free
 space again, because the journal can only be shortened after a new snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final

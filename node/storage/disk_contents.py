@@ -5,8 +5,6 @@ promised (`consensus.raft.records.PROMISE`), and the leader sends the lost log e
 (`consensus.core.RecoversFromDamage`), the node does not start. The exception is a BFT member: it gives up its files
 (`node.storage.forgetting`), and fetches the state from the others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final

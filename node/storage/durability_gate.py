@@ -4,8 +4,6 @@ For example, a vote is sent only after it is durable in the journal. Otherwise t
 and vote again. (Ordering rules 1, 2 and 4 of `consensus.core`.)
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final

@@ -4,8 +4,6 @@ No quorum of the new cluster has signed this state, so no member may take it fro
 backup, and it lies beside the node's configuration, which names its hash. It is not in the data folder, because a member that has
 lost its disk needs it again."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import sha256
 from pathlib import Path

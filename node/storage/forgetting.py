@@ -11,8 +11,6 @@ The steps are:
 So one rename both ends the declaration and begins the journal that forbids signing. After a power cut, there is either the
 marker, and steps 2 and 3 are repeated, or that journal."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Final

@@ -54,8 +54,6 @@ The argument depends on the order of the steps. So when the journal joins severa
 appends to the same file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The checks are stored in the journal, as records of the node's own between those of the core (`node.storage.segment.OWN_KIND`).
 `node.replica.replay` makes and compares them."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from dataclasses import dataclass

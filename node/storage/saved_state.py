@@ -3,8 +3,6 @@
 A Raft node takes an ordinary snapshot for this. A BFT member can have those only at checkpoints, where a quorum signs them. So it
 writes a file of its own, which neither its core nor its peers know."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import sha256
 from typing import Final

@@ -18,8 +18,6 @@ batches, so a batch never counts if one before it is missing. The CRC of its hea
 recovery can still trust the *synced up to* of a later batch.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ A file is written under a `.partial` name, synced and renamed, and then the fold
 complete, unless it was damaged later. docs/reference/journal-format.md describes the layout. This module writes no files: it
 makes lists of `node.disk` operations."""
 
-from __future__ import annotations
-
 import functools
 import re
 import struct

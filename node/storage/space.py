@@ -8,8 +8,6 @@ takes a snapshot early and begins a new segment, because removing old log entrie
 asks the disk again. It accepts entries again as soon as there is space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

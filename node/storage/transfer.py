@@ -10,8 +10,6 @@ after the snapshot in memory, up to four times `retain_bytes` plus twice the sna
 the next snapshot as soon as it has this one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

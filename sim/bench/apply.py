@@ -1,8 +1,6 @@
 """Benchmark: how fast one core trains the ranking model, ranks items and computes digests, and how fast it updates the key-value
 store. Measures only the state machines, without log or network."""
 
-from __future__ import annotations
-
 import statistics
 from dataclasses import asdict, dataclass
 from time import perf_counter_ns

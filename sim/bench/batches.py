@@ -4,8 +4,6 @@ Our client and leader pack many updates into one log entry without the caller's 
 groups its updates, as in a transaction of etcd. A fair comparison therefore measures the competitor in both ways.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from statistics import fmean

@@ -9,8 +9,6 @@ each corruption must be detected. The functions `stale_read` to `forked_chain` e
 operations, by their number in the history.
 """
 
-from __future__ import annotations
-
 import gc
 import resource
 import sys

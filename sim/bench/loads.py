@@ -6,8 +6,6 @@ an open loop it is meant to start at its time in a fixed schedule. If the client
 there is no coordinated omission.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Describes the machine and the versions that a result was measured with."""
 
-from __future__ import annotations
-
 import os
 import platform
 import statistics

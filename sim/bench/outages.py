@@ -1,7 +1,5 @@
 """Measures how soon a cluster accepts updates after all its nodes were killed, and how old the answers of its replicas are."""
 
-from __future__ import annotations
-
 import time
 from array import array
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """Presents results: rows of tables, plots of throughput and latency, and the marked sections of a page."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from math import isfinite

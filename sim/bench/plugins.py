@@ -1,7 +1,5 @@
 """A user's protocol (`module:Class`) in a benchmark: what it must be able to do."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -1,8 +1,6 @@
 """One table and one plot with a column for each protocol: throughput and failover of real clusters, and the latency of simulated
 ones that span regions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from math import ceil

@@ -1,8 +1,6 @@
 """Results of loads: one `Run` for each load, system and repetition; figures with confidence intervals, and how they
 differ between two results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, Final, NotRequired, TypedDict

@@ -4,8 +4,6 @@ A hundred real processes would only measure the processor that they share. Here 
 so the figures show the protocol: how many messages an entry needs, and how long until it is committed.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from dataclasses import dataclass

@@ -1,8 +1,6 @@
 """What all sections of docs/reference/benchmarks.md share: the sentences on the conditions, the rule for figures that are too
 uncertain to print, and Markdown. The terminal and the JSON output show every figure and every setting instead."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

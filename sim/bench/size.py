@@ -3,8 +3,6 @@
 Three real nodes import a model, publish it, and replace a follower. Meanwhile one client sends single interactions at a fixed
 rate, whether or not the earlier ones are answered."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import tempfile

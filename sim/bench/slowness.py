@@ -1,7 +1,5 @@
 """Measures clusters whose disks or links are all slow, beside the same clusters with time-outs that were set by hand."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable, Iterator, Sequence

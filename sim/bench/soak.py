@@ -4,8 +4,6 @@ Memory, open files and disk use must not keep growing, and the cluster must keep
 A power cut ends a process, and with it every leak. So the first domain never loses power. When it is its turn, it loses its
 network instead."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Means, percentiles and confidence intervals of repeated measurements."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import ceil, exp, inf, isfinite, log, sqrt

@@ -1,7 +1,5 @@
 """Drills each system with the same scenarios, and sums the verdicts up in one table."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 No target is an absolute speed, because that would be a statement about the machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import fmean

@@ -1,7 +1,5 @@
 """The section that `bench targets` writes into a page: our Raft beside its competitors, and our BFT beside our Raft."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

@@ -4,8 +4,6 @@ Every repetition starts each cluster anew, so no cluster that is idle takes CPU 
 repetition goes through the systems in reverse order. So a machine that becomes slower or faster meanwhile treats them alike.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 from collections.abc import Callable, Iterator, Sequence

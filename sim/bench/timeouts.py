@@ -1,8 +1,6 @@
 """Measures election time-outs: short ones end an outage sooner, but cause elections although the leader is alive.
 Each time-out is kept from growing, because the result would otherwise be that of another one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path

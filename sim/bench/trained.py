@@ -4,8 +4,6 @@ Each node begins with the model as its snapshot, like a node of a cluster that w
 through the log, every node would repeat it, and would write snapshots of the growing model all the while.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import dataclass

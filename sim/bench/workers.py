@@ -3,8 +3,6 @@
 One task is one repetition of all systems. So systems that are compared with each other are always measured on the same machine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """The public `check_history`: the general checker, for a history in any of the forms that a program may have."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from os import PathLike

@@ -1,7 +1,5 @@
 """What all objects with a verdict have in common, so that `assert result` means what it says."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 MAX_EXPLANATION: Final = 200

@@ -1,8 +1,6 @@
 """The catalogue of the checks of a drill. All that a verdict needs to know about a check, apart from its result, stands here.
 docs/reference/run-folder.md says exactly what must hold for each."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Final

@@ -1,8 +1,6 @@
 """A check of real time says when the run was late, as a list of delays (`sim.check.verdict.Check.delays`).
 `sim.check.run.stalls` compares these with the stalls of the machine."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 process that generated the load. `docs/reference/run-folder.md` documents the fields.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

@@ -1,8 +1,6 @@
 """Why a run is void, or why a check was not made. A reason is a code with values. Decisions read only those, so the sentences
 here can be reworded freely. The codes are stored in `verdict.json`, and must stay."""
 
-from __future__ import annotations
-
 from typing import Any, Final, TypedDict
 
 

@@ -4,8 +4,6 @@ docs/reference/run-folder.md describes the keys. Times are microseconds on the c
 release did not write is `NotRequired`, so that its readers must allow for that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final, NotRequired, TypedDict
 

@@ -7,8 +7,6 @@ Exit codes:
 - `VOID` (4): no check failed, but something that the run needs did not happen, or the machine stalled. So it proves nothing.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields

@@ -9,8 +9,6 @@ Exit codes:
   4  The checker itself failed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

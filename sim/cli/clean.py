@@ -1,7 +1,5 @@
 """The command `ridethrough clean`."""
 
-from __future__ import annotations
-
 import json
 
 import click

@@ -1,7 +1,5 @@
 """What all command lines share: the option `-h`, types of options, exit codes, and errors as JSON."""
 
-from __future__ import annotations
-
 import errno
 import io
 import itertools

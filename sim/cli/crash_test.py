@@ -1,7 +1,5 @@
 """The command `ridethrough crash-test`. `ridethrough partition disk` accepts its options, too."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -1,7 +1,5 @@
 """Groups of commands. The help of a group lists its commands by task, and imports none of them."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Finds the tool that a command line asks for, and runs it. Also has `--help`, `--version` and shell completion of the whole."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import itertools

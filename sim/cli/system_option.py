@@ -1,7 +1,5 @@
 """The option `--system`, which the crash test and the drill share."""
 
-from __future__ import annotations
-
 import click
 
 from sim.systems import lookup

@@ -1,7 +1,5 @@
 """Prints tables so that they fit into the terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Final

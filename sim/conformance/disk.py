@@ -4,8 +4,6 @@ For a disk of your own: `ridethrough partition conform --disk module:Class`. `di
 tests create it, restart it and cut its power.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator

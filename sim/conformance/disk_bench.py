@@ -1,8 +1,6 @@
 """Disks for the conformance tests of `node.disk.Disk`, and what a test can do to them: restart the process, cut the power, fill
 them."""
 
-from __future__ import annotations
-
 import errno
 import inspect
 import os

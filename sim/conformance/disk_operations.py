@@ -1,7 +1,5 @@
 """Random operations on a disk, and what must remain of them after a power cut."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from node.disk import Append, Create, Disk, Op, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate

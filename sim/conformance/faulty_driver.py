@@ -6,8 +6,6 @@ cuts, and the checks that hold for every protocol. An AssertionError names the r
 - After a timeout, the next deadline is in the future.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable

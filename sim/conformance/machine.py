@@ -5,8 +5,6 @@ use the class: the tests take its commands and queries from `workload(client, rn
 what docs/reference/plugins.md promises. The built-in machines promise more (`Kind.built_in`).
 """
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable
 from contextlib import suppress

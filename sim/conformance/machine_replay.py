@@ -4,8 +4,6 @@ Real replicas are separate processes, and each orders its sets by another hash s
 campaign can notice that a machine depends on this order.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A plugin for pytest that selects the class that a conformance suite tests: the built-in ones, or one from the command line."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import pytest

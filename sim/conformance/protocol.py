@@ -5,8 +5,6 @@ rng)` or a `sim.virtual.subjects.ProtocolSubject` of that name. Most rules are c
 input of every core in all of these tests.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ Some of the rules are in `faulty_driver`. The bench uses only
 the public interface of a core: `Out`, `deadline`, `observe()` and `state_records()`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace

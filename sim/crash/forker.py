@@ -1,8 +1,6 @@
 """Starts the workers of a crash test. A test has a dozen short jobs, and to import their code takes longer than most of them.
 So one process imports it, and forks a worker for each job. Unlike the caller, that process has no threads."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

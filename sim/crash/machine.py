@@ -1,8 +1,6 @@
 """The machine that a program sees. It must be the same before and after a cut, because programs write into their locks and
 files which machine they are on."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

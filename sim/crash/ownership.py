@@ -1,7 +1,5 @@
 """Under sudo, gives what a test has made to the user who called it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """From a system or two commands to the verdict of a crash test."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import shutil

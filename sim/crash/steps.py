@@ -1,7 +1,5 @@
 """Takes each run of a crash test through the steps: record it, choose its cuts, try them, and explain the failures."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import shutil

@@ -1,7 +1,5 @@
 """Repeats the steps of a failed crash test with added syncs, for `explain/advice.py`."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Phrases that the report and the archives share."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from itertools import takewhile

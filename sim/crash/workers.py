@@ -7,8 +7,6 @@ and the kernel removes everything when the process ends.
 They return one result for a task, but a worker keeps its disk from cut to cut, and each outcome must arrive at once to survive
 Ctrl-C. And their processes are either forked from the caller, who may have threads, or import the caller's script again."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pickle

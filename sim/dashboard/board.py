@@ -3,8 +3,6 @@
 This module has no clock and no I/O. Times are microseconds of the caller's clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final

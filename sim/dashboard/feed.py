@@ -1,8 +1,6 @@
 """Keeps the latest frames and events of a cluster for the displays: the browser page and the terminal. A frame is the state of
 the whole cluster at one moment."""
 
-from __future__ import annotations
-
 import secrets
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence

@@ -5,8 +5,6 @@ uses the cluster, its recording is read instead, so that the drill is not distur
 asked.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import re

@@ -1,8 +1,6 @@
 """Turns the folder of a drill (a run with planned power cuts and faults) into frames. A frame is the state of the whole cluster
 at one moment, for the dashboard. docs/reference/run-folder.md describes the files in the folder."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final

@@ -4,8 +4,6 @@ The connections are handled by the same HTTP server code that nodes use, which l
 answers, and refuses requests that pages of other sites send.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Sequence

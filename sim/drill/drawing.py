@@ -1,7 +1,5 @@
 """Draws the messages of a drill or a script on virtual time (`sim.report.lanes`)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

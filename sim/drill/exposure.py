@@ -15,8 +15,6 @@ Each kind of fault also has a condition of its own (`sim.drill.judge`), without 
 - A Byzantine node must have sent or withheld something where an honest node would not have.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final

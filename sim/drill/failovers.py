@@ -1,7 +1,5 @@
 """Watches whether another node takes over when a cut or fault takes the leader away, and prolongs the fault until one has."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

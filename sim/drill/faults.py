@@ -1,7 +1,5 @@
 """Carries out the faults of a scenario in a running world: on links, on processes and disks, and by additional clients."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Awaitable, Callable, Collection, Sequence

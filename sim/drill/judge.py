@@ -1,7 +1,5 @@
 """Checks a finished run and writes its verdict. Needs no running node, only files, so it can be repeated later."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """The current state of a drill, for progress displays."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field

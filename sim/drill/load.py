@@ -8,8 +8,6 @@ The updates and the rank requests of consistency `any` go through one feed witho
 follow the feed's own recent writes. `uses_feed` says which scenarios are exceptions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -1,7 +1,5 @@
 """Finds what a drill of our own cluster did not check, although a reader of its scenario might think so."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from node.io.config.abilities import abilities_of

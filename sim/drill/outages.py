@@ -1,7 +1,5 @@
 """Carries out the power cuts of a scenario in a running world."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

@@ -3,8 +3,6 @@
 The model bounds what one user can contribute, so the attack needs many. Each of them alternates between items that real users
 have just taken and the promoted ones, which makes these both popular and similar to everything."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

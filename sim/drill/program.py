@@ -1,7 +1,5 @@
 """The program of a drill: runs a load on a cluster, cuts power and network links, and records what happens."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import random

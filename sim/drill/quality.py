@@ -1,8 +1,6 @@
 """Did the run make the model rank worse? One model repeats the commands in the cluster's log. Another one has the same settings,
 and learns the training data undisturbed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ stay safe and come back afterwards, but a limit on time applies only if the scen
 one exception: a quorum that is merely slow must acknowledge something.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -4,8 +4,6 @@ The first leader does not wait for the slowest node to start, and a write is ack
 After a burst such as the catalogue of items, they can be a second behind. If the load began then, its first alarms would be
 about the drill's own preparation."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from typing import Final

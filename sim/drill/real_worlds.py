@@ -4,8 +4,6 @@ Drills on virtual time run on every system, and this module cannot be imported o
 imports it inside the function that needs it, after `require_linux` has refused other systems.
 """
 
-from __future__ import annotations
-
 from sim.drill.system_drill import SystemDrill
 from sim.drill.systems.judge import judge as judge_system
 from sim.drill.systems.plan import TIME_LIMITS, Subject

@@ -1,7 +1,5 @@
 """The part of a drill that needs Ridethrough's own nodes: their client and loads, their statuses and alarms."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Runs a scenario, with real processes or in a simulation, and returns the verdict."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import multiprocessing

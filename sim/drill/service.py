@@ -1,7 +1,5 @@
 """Applies the measure of service (`sim.check.run.service`) to each kind of load that a drill can have."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

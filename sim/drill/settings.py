@@ -1,7 +1,5 @@
 """Checks the [timing] and [storage] of a scenario before its nodes start, by the rules of the nodes themselves."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from consensus.raft import Timing as RaftTiming

@@ -1,8 +1,6 @@
 """Chooses the alarms that a drill prints: the first of each incident, and those that name its cause.
 All alarms are in metrics.jsonl and in the report."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

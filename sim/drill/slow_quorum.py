@@ -3,8 +3,6 @@
 How long a drill waits for that follows from the slowness of its faults. The unit is a *step*: a round trip and a sync.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """The part of a drill that is special if the nodes run another program (`sim.systems.System`)."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Decides when the cuts and faults of a drill begin and end."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from typing import Final

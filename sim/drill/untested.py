@@ -1,7 +1,5 @@
 """Says in plain sentences what a drill has not checked, and what a summary of many drills has not tested."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from sim.check.catalogue import CHECKS, kind_of

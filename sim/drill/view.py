@@ -1,7 +1,5 @@
 """What cuts and faults need to know about the running nodes: who leads, and whether they have recovered."""
 
-from __future__ import annotations
-
 import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Sequence

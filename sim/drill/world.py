@@ -9,8 +9,6 @@ Times are microseconds on the clock of `DrillWorld.now`. An operation that retur
 effect. Operations raise ClusterError if they fail, and `sim.scenario.targets.NoTarget` if they have no possible target.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from random import Random

@@ -1,7 +1,5 @@
 """The caller's side: an executor whose tasks run on a Dask cluster. Each of its futures ends, whatever becomes of the workers."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import inspect

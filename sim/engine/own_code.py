@@ -1,7 +1,5 @@
 """Brings the user's own modules, such as a protocol or an oracle, to workers that do not have them."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import importlib.abc

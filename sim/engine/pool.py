@@ -4,8 +4,6 @@ A spawned process (unlike a forked one) has not imported anything yet, and must 
 simulator. So this module imports nothing of the simulator, and sends the caller's set-up as bytes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import os

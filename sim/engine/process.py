@@ -1,7 +1,5 @@
 """The child process of a Dask worker (`sim.engine.relay`). It runs the tasks of one caller in its main thread."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pickle

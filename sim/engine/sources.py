@@ -1,7 +1,5 @@
 """Identifies the code of this process. Results are accepted only from workers that run the same."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import importlib.util

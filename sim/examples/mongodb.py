@@ -3,8 +3,6 @@
 A primary that is cut off steps down after 10 s. With `w: 1` it acknowledges writes until then, and rolls them back later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Final

@@ -4,8 +4,6 @@ Each node runs a server and a sentinel. A primary that is cut off goes on acknow
 promote a replica, and when the old primary returns, it throws these writes away.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final

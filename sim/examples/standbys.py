@@ -3,8 +3,6 @@
 PostgreSQL does not fail over by itself. `follow` and `promote` are the steps of its operator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 `run_campaign` does it with one call. `ridethrough partition explore` uses `run`, and also prints and writes reports.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait

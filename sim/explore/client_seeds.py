@@ -1,7 +1,5 @@
 """Which seeds of a campaign run the project's own client (`sim.virtual.phases.project_clients`), and the plans of such runs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 from typing import Final

@@ -8,8 +8,6 @@ damage does not exist yet. For each kind, this module knows the minimum share of
 follows the probability that it had none in the whole campaign by chance. If that is too low, the campaign is void.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import inspect

@@ -1,8 +1,6 @@
 """How near the runs of a Byzantine protocol came to danger. A campaign in which nothing was at stake passes with any protocol,
 even with one that has no locks, so its summary must say that."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

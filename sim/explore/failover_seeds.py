@@ -1,8 +1,6 @@
 """Which seeds of a campaign cut a domain's power soon after other faults (`sim.virtual.phases.failover_rounds`), and
 which of these also judge `/readyz/write` (`sim.virtual.phases.readiness_rounds`)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final
 

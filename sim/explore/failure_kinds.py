@@ -1,8 +1,6 @@
 """Sorts the failures of a campaign by kind, safety first. Wherever only some of them are shown or kept, every kind has its share,
 so that many stalls cannot hide one violation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 

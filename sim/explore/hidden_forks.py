@@ -9,8 +9,6 @@ two logs differ then, and the text of the exception is not for us to interpret. 
    the protocol need not tolerate.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Which state machine a seed runs. The choice has a random stream of its own, so it changes nothing else in a plan."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

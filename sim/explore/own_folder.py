@@ -6,8 +6,6 @@ each `Kind` of fault as with `--plugin-fault`, and each function that returns a 
 printed for replaying a run contain these options instead of `--own`.
 """
 
-from __future__ import annotations
-
 import annotationlib
 import inspect
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Which parts of a protocol a campaign has tested, in its full runs and its walks together. A pass must name the others."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Runs one plan with a trace of all events, describes it in words, and writes the results to a folder."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass

@@ -1,7 +1,5 @@
 """`Request`: the options of a campaign, including plugins. A plan is drawn from a seed and a request, and `play` runs it."""
 
-from __future__ import annotations
-
 import sys
 import traceback
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Writes the table of a campaign, with one row for each seed, while the campaign runs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

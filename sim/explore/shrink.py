@@ -4,8 +4,6 @@ A smaller plan (a candidate) is kept if the same oracle reports the same kind of
 of everything after it, so a rare race may disappear by chance. For this reason larger reductions are also tried with other seeds.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import time
 from collections.abc import Callable, Iterator, Mapping

@@ -2,8 +2,6 @@
 have the settings of real ones, and the project's own client keeps writing at a steady rate, also during an outage. The oracle is
 `sim.virtual.oracles.slow_progress`, and its bounds decide how long each part of the run lasts."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from math import ceil
 from pathlib import Path

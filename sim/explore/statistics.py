@@ -1,7 +1,5 @@
 """Confidence intervals for rates of rare events, and for the time until one happens."""
 
-from __future__ import annotations
-
 from math import sqrt
 from typing import Final
 

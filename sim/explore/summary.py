@@ -1,7 +1,5 @@
 """The results of a campaign: counts over all seeds, the failures, and the exit code."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Mapping

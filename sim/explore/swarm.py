@@ -3,8 +3,6 @@
 Each seed enables only some kinds of faults. This produces combinations that are very unlikely if every seed uses all kinds.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """A limit on the time that a run may take."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading

@@ -1,7 +1,5 @@
 """The workers of a campaign: how they are started, and how they run a batch of seeds or plans."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import os

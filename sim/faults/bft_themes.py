@@ -3,8 +3,6 @@ faults affect the honest nodes. A theme has several groups of faults. In all fun
 the groups begin, and `topology` is the cluster.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -2,8 +2,6 @@
 for a second or two, in which it may never lead. In these themes it stays so, while other faults affect the correct members.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -6,8 +6,6 @@ keep no list of kinds. Error messages, `ridethrough partition list faults` and d
 docs/explanation/architecture.md has the steps to add a kind, under "A new fault".
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import cache
 from typing import Any, Final

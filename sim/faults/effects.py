@@ -1,7 +1,5 @@
 """What a world reports to a drill about the cuts and faults that it has carried out (`sim.drill.world`)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The form of an entry in the catalogue of faults (`sim.faults.catalogue`): all that other modules may ask about a kind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Literal

@@ -1,7 +1,5 @@
 """`Fault`: one fault of a simulated run. A schedule is a list of faults. It can be saved as JSON and edited by hand."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Annotated, Any, Final

@@ -1,7 +1,5 @@
 """The keys that only some kinds of [[faults]] have, such as the length of a delay. Each kind lists its own in the catalogue."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from typing import Annotated, Any, Final
 

@@ -1,7 +1,5 @@
 """Chooses which byte of a node's journal a drill damages. The damage must be one that the node can recognise and repair."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from random import Random

@@ -4,8 +4,6 @@ and events.
 A node can have all of them at once, but each only once. They end with its process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import Any
 

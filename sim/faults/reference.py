@@ -1,7 +1,5 @@
 """Writes the tables of kinds in docs/reference/faults.md from the catalogue: `python -m sim.faults.reference`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Final

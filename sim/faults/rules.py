@@ -1,7 +1,5 @@
 """Rules for the parameters of faults. With them a schedule that was edited by hand is checked before it runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final

@@ -9,8 +9,6 @@ Sources: Jepsen's nemesis grudges (halves, bridge, majorities ring), Cloudflare'
 Generic Fault Tolerance Technique for Partial Network Partitioning" (OSDI 2020, partial partitions).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random

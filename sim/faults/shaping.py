@@ -9,8 +9,6 @@ too, the timeout doubles (RFC 6298, section 5). What is written during a stall a
 The model has no fast retransmit, no congestion window and no lost acknowledgements. docs/reference/faults.md says what follows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """The parameters of the fault `slowdown`, for the code that carries it out and for the oracle that judges the cluster by them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -8,8 +8,6 @@ Runs with themes are expensive: most have many snapshots, restarts or commands, 
 each theme is drawn only as often as is necessary to reach its rarest branches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random

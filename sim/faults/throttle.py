@@ -1,7 +1,5 @@
 """A slow CPU, in every world: the process is stopped for a share of each short period, and runs at full speed in between."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ A partition is written as in `n1 n2 | n3 n4 n1'`: the sides are separated by bar
 prime. An instance that is not named hears everybody, so an empty text means that there is no partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any, Final

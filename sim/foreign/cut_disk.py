@@ -7,8 +7,6 @@ The image is a sparse file without a name, the loop device detaches itself, and 
 three when the run ends.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

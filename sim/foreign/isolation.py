@@ -1,7 +1,5 @@
 """Gives a run mounts and network namespaces that only it can see. The kernel removes them when the run ends, however it ends."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

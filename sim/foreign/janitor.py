@@ -5,8 +5,6 @@ while none runs. If the janitor is killed too, `clean` removes the folder. It kn
 abandoned because nobody holds the mark's lock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

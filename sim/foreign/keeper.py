@@ -8,8 +8,6 @@ The harness and the keeper talk in lines over a socket. The harness sends the nu
 says `started`, `failed ERRNO TEXT`, `left NAMES` and `ended CODE`. When the socket closes, everything is killed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import marshal

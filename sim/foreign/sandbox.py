@@ -1,7 +1,5 @@
 """Runs a foreign program without privileges, so that it can be paused and killed with all its children, and leaves nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import marshal

@@ -1,7 +1,5 @@
 """What a grid varies: keys of a scenario, named by paths such as `cluster.nodes` or `cuts.1.dark_s`, and their values."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import re

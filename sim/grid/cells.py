@@ -1,7 +1,5 @@
 """The cells of a grid: an ordinary scenario for each combination of values. All are checked before the first one runs."""
 
-from __future__ import annotations
-
 import copy
 import hashlib
 import itertools

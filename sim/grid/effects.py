@@ -1,7 +1,5 @@
 """Finds the varied keys that cannot change what a grid measures. They would give a flat line that looks like a finding."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The horizontal axis of a grid's plots: where each step of the first `--vary` is, and what keys are called in a paper."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

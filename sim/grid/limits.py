@@ -3,8 +3,6 @@
 A grid measures how long things take, so a mean without the slow runs would be too good. Only safety, or a limit that the user has
 stated, excludes a run. The defaults of [require] and the limits of a shipped scenario are not the user's."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from sim.check.catalogue import RECOVERY, STOP, kind_of

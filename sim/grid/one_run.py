@@ -1,7 +1,5 @@
 """One run of a grid: here, or on a worker that sends its folder back."""
 
-from __future__ import annotations
-
 import io
 import tempfile
 import zipfile

@@ -1,7 +1,5 @@
 """Measures what the clients of a finished run have seen before, during and after each cut and fault."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -2,8 +2,6 @@
 
 The first axis of the grid runs from left to right, and each combination of the others is a line."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from textwrap import fill

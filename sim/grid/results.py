@@ -1,7 +1,5 @@
 """The results of a grid: its runs, a table with a row for each phase of each run, and a table of the means over seeds."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields, make_dataclass

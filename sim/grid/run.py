@@ -1,7 +1,5 @@
 """Runs a grid: checks all its scenarios, makes the runs that its folder does not have yet, and writes tables and plots."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

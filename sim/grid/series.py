@@ -1,8 +1,6 @@
 """Draws the runs of a grid into a panel, so that a mean hides nothing: each run is a dot beside it, and the runs that a reader
 must not take for ordinary ones look different."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """What `--plot` asks for: some figures of one phase, to be drawn in a plot of their own."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,8 +1,6 @@
 """Draws what happened in each configuration of an incident: the nodes' power, what the users got, and the load beside the
 capacity. All charts of an incident have the same scales, so that they can be compared by eye."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

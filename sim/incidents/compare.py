@@ -1,8 +1,6 @@
 """Runs one incident in four configurations under the same load: one power feed or separate feeds, with or
 without protections against overload. Measures what users got in each. `compare` runs all four, `run_one` only one."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

@@ -2,8 +2,6 @@
 supply stop writes or reads if they fail together. This module cuts the power of the affected nodes, and looks whether writes or
 reads really stop."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import json

@@ -7,8 +7,6 @@ node on a feed of its own. Protections: all of them, or none.
 A node is *dark* while it has no power or no network. The drill cuts its power in both cases.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Mapping

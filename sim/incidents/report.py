@@ -2,8 +2,6 @@
 configurations as an HTML page, and a post-mortem in Markdown and HTML. A configuration has one power feed or separate feeds, with
 or without protections against overload."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads any folder that `--folder` may name, for the operations of `node.admin`, which know only deployed clusters' folders."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -7,8 +7,6 @@ own key only. The node's own code is unchanged. `lies.json`, next to the configu
 all restarts of the node.
 """
 
-from __future__ import annotations
-
 import functools
 import gc
 import random

@@ -1,7 +1,5 @@
 """Runs a hostile client of a local cluster in its own process, so that it does not slow down the clients that are measured."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,8 +1,6 @@
 """Lets `node.admin.members.committee_change` start and reach the nodes of a running local BFT cluster. The callers hold the
 folder's lock. All functions raise ClusterError."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial

@@ -1,7 +1,5 @@
 """What follows from the statuses of a cluster's nodes, whether they are real or simulated."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from node.admin.results import ModelUsage

@@ -1,7 +1,5 @@
 """Backups and recovery (`node.admin.backup`) for the folder of a local or a deployed cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The world of a drill with real processes."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 """Adds, removes and replaces the nodes of a running local cluster. Functions that also take the folder of a deployed cluster pass
 it on to `node.admin.members.deployed`. The steps for Raft are here, and those for BFT in `committee`."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from pathlib import Path

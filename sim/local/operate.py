@@ -1,8 +1,6 @@
 """Starts a local cluster, and reads its status, its logs and its disks. Errors are raised as ClusterError. `node.admin` has the
 operations that also work on a deployed cluster."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

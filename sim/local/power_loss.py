@@ -5,8 +5,6 @@ records are called marks (`node.io.disk.durability_marks`). `sim.virtual.hosts.d
 unsynced data. The trap makes a node wait between a write and its fsync, so that the power can be cut exactly there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Sequence

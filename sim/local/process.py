@@ -1,7 +1,5 @@
 """Processes on this machine: starts them so that they cannot outlive their parent, and detects their end."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import json

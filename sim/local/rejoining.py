@@ -1,7 +1,5 @@
 """Lets a member of a local BFT cluster rejoin after it has lost its disk (`node.admin.members.rejoining`)."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Callable

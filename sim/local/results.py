@@ -4,8 +4,6 @@ The supervisor answers with the same types. They cross its control socket as JSO
 Fields `..._at` and `at_us` are microseconds of CLOCK_MONOTONIC, like `time.monotonic_ns() // 1000`, or of virtual time.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass, field

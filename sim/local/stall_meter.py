@@ -4,8 +4,6 @@ A process that is suspended, blocked or computing does not wait for a CPU. So an
 What a kernel does not report counts as no stall.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ Exit codes: 0 done, 1 compiling failed, or `status` found no up-to-date build, 2
 needs is missing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator

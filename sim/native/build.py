@@ -3,8 +3,6 @@
 The result is moved to its final place with a single rename, so no process finds an incomplete build.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import shlex

@@ -13,8 +13,6 @@ decorator that it does not know. `register` is called at the end of the module i
 because a compiled class no longer knows the element types of lists.
 """
 
-from __future__ import annotations
-
 import ast
 from dataclasses import dataclass
 from pathlib import Path

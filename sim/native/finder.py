@@ -1,8 +1,6 @@
 """Chooses the compiled modules for this process and for the nodes that it starts: those that came with the installation, or else
 a build of the current sources. A process must choose before it imports any of them."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Final

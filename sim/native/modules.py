@@ -1,7 +1,5 @@
 """The list of modules to compile, the folder for builds, and the key of a build: a hash of the sources from which it was made."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib.metadata
 import os

@@ -1,8 +1,6 @@
 """Runs a node with the compiled modules: `python -m sim.native.node BUILD --config FILE`. BUILD is the folder with these
 modules."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Compiles modules to C extensions with mypyc: `python -m sim.native.recipe FOLDER MODULE...`. Writes the extensions to FOLDER.
 Must be started in a folder with a copy of the sources."""
 
-from __future__ import annotations
-
 import os
 import platform
 import sys

@@ -1,7 +1,5 @@
 """Builds a wheel that has the compiled modules and the model's machine code, so that its users need no compiler."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

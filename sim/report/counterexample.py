@@ -1,7 +1,5 @@
 """The part of a drill's report that shows the operations that are not linearizable."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

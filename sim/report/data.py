@@ -1,7 +1,5 @@
 """Reads the folder of a drill for its report. docs/reference/run-folder.md documents the file formats."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final

@@ -1,8 +1,6 @@
 """Compares drills (runs with planned power cuts and faults): their figures, checks and settings, and whether the runs can be
 compared at all."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,8 +1,6 @@
 """Finds the first difference between two simulated runs, for example a failing run and the most similar passing one. A run is
 recorded as a trace: a list of moments, which are single events."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

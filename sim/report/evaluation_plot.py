@@ -1,7 +1,5 @@
 """The plot of `ridethrough model evaluate`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from sim.report import plots

@@ -1,7 +1,5 @@
 """Facts about a simulated run for all reports, and functions that turn moments (the recorded events of a run) into text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

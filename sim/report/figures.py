@@ -1,7 +1,5 @@
 """The figures that sum up a drill. The exported table `run` has them as its columns, and comparisons of runs show them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final

@@ -4,8 +4,6 @@ The page needs no other files, because it contains all styles, drawings and scri
 on the timeline is missing.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -7,8 +7,6 @@ instead (`sim.report.overview`). The size of a page is limited (`MAX_PAGE_BYTES`
 violation are left out, messages first. The page says how many and in which time range.
 """
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ dot marks where the operation takes effect in the linearization, at the earliest
 not linearizable, the longest partial linearization is shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final

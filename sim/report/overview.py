@@ -5,8 +5,6 @@ depends on its width and not on the length of the run. Messages are shown as cou
 the page shows arrows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -11,8 +11,6 @@ The format is the Trace Event Format of the Chromium project, with the rules of 
 that can overlap have separate rows. Thread numbers are unique over all processes. A flow is identified by (category, name, id).
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Iterable, Sequence

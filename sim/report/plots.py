@@ -1,8 +1,6 @@
 """The style of all plots, which matplotlib draws. They are meant for papers and pages: SVG or PDF, with a caption that says what
 was measured. Timelines need tooltips and two themes, so `sim.report.svg` draws them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from io import StringIO

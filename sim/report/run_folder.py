@@ -1,8 +1,6 @@
 """The files in the folder of a drill: reads them, and makes the samples of `metrics.jsonl`. docs/reference/run-folder.md
 describes them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path

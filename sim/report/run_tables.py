@@ -3,8 +3,6 @@
 docs/reference/tables.md describes every table and column.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields

@@ -1,7 +1,5 @@
 """Puts the service of a run (`sim.check.run.service`) into words, for the terminal and the report."""
 
-from __future__ import annotations
-
 import math
 
 from sim.check.run.service import GOOD_SHARE, SLOW_MS

@@ -1,7 +1,5 @@
 """What stands beside figures from virtual time, so that nobody takes them for measurements of real processes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

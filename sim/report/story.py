@@ -6,8 +6,6 @@ message that was neither delivered nor dropped is `open`. A further copy of a de
 `copy` set.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,8 +1,6 @@
 """Builds the SVG elements of all timelines: scales, axes, shapes. Colours are CSS classes, so that one drawing supports two
 themes."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ moment follows (`GLYPHS`), such as `>` in the sender's column or `<` in the rece
 `legend()` explains all signs in one line.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 

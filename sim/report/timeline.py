@@ -4,8 +4,6 @@ faults, roles, log, writes, rank requests and staleness.
 A rank request is a query for a ranking of items. Staleness is the age of a node's state: the time since the node requested its
 last successful read barrier, from which it learns how far the log is committed."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Turns a scenario that a program has made, a `Scenario` or a dict, into the tables of a file. It is then checked like a file."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Mapping

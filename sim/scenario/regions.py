@@ -5,8 +5,6 @@ rounded to 0.1 ms. They were taken from the copy in github.com/commonwarexyz/mon
 a9f5875d43).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 SOURCE: Final = "medians of cloudping.co (July 2025)"

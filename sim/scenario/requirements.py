@@ -1,8 +1,6 @@
 """What a run needs to be valid follows from its scenario's own cuts, faults and load, unless the table [require] says otherwise.
 What no run could meet is refused before it starts."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import replace

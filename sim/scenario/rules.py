@@ -1,7 +1,5 @@
 """The rules that concern several keys of a scenario. Each function raises ScenarioError; `where` is the beginning of its text."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 

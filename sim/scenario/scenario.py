@@ -4,8 +4,6 @@ A scenario names the cluster, its load, the faults and power cuts, and the requi
 reading at `load`, and at `Scenario` in `sim.scenario.tables`.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import os

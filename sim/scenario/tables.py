@@ -1,7 +1,5 @@
 """The keys of a scenario file, with their defaults and bounds. A test compares docs/reference/scenario-format.md with them."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

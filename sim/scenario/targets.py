@@ -5,8 +5,6 @@ of the cluster at that moment. So a fault affects the same links in a simulated 
 leader.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Scenario files that a program writes. They are ordinary ones, so `ridethrough drill run` repeats each run."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

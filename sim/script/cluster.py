@@ -4,8 +4,6 @@ A fault is an entry of the catalogue with the keys that it has in a scenario, an
 (`sim.drill.world`). So a script and a scenario mean the same by it, in both worlds.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds the nodes and links that a script names. All functions raise ClusterError for an unknown name or an empty group."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import combinations, permutations, product
 from typing import Final

@@ -4,8 +4,6 @@ The time limit of campaigns (`sim.explore.time_limit`) does not fit here: it nee
 rightly run for hours. So these guards look for the two causes, an endless loop in a core and a storm of messages.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

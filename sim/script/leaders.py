@@ -1,7 +1,5 @@
 """Switches a local BFT cluster to the schedule of leaders that follows the power domains (`consensus.bft.tuning.switch`)."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Mapping
 from typing import Any, TypedDict

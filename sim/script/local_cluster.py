@@ -1,8 +1,6 @@
 """`LocalCluster`: a cluster of real processes on this machine, for scripts, notebooks and tests. The `cluster` commands call it,
 too. docs/tutorial/from-python.md shows its use."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

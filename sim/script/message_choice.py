@@ -1,7 +1,5 @@
 """The messages that a script sees, and how it chooses among them."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass

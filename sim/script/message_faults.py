@@ -4,8 +4,6 @@ A message meets the faults when it is about to arrive, in the order in which the
 copied goes on to the later faults.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The arguments that describe a scripted cluster, and the checks of the numbers that its methods take."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Mapping

@@ -1,8 +1,6 @@
 """The part of `verify` that asks whether each write was on enough disks when it was acknowledged. Afterwards the disks cannot
 tell, so the answer comes from the oracles that watched that moment."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from node.io.config.plugins import is_plugin

@@ -1,7 +1,5 @@
 """Records what the clients of a scripted cluster do, so that `verify` can check it."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from typing import Final

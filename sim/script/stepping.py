@@ -4,8 +4,6 @@ The shipped client is a trio program, and trio's loop cannot be left and entered
 thread and the caller take turns, and never run at the same time: between two calls, the loop and virtual time stand still.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable

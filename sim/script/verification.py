@@ -4,8 +4,6 @@ Unlike a drill, a script may ask at any moment, also while nodes are behind or w
 node has every write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields

@@ -1,7 +1,5 @@
 """The shipped client on virtual time, with the methods of `SyncClient`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager

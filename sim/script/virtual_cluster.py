@@ -1,7 +1,5 @@
 """`VirtualCluster`: a simulated cluster for scripts, notebooks and tests. docs/tutorial/from-python.md shows its use."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import math

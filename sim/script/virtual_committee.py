@@ -1,7 +1,5 @@
 """Lets `node.admin.members.committee_change` start and reach the nodes of a BFT `VirtualCluster`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 

@@ -1,8 +1,6 @@
 """Changes the members of a `VirtualCluster`, with the steps that real clusters use (`node.admin.members`).
 The functions return the fields of `sim.local.results.Members` and its subclasses, and raise ClusterError."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,8 +1,6 @@
 """The world of virtual drills as a script needs it: it is made from a script's arguments, can describe its nodes as a supervisor
 does, can get new nodes, and may run for any length of time."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections import Counter, defaultdict, deque

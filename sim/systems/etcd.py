@@ -1,7 +1,5 @@
 """etcd from 3.4, asked through its JSON gateway. The client never repeats a request."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence

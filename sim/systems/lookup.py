@@ -1,7 +1,5 @@
 """Finds a system by the name that `--system` was given."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import math

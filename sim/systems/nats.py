@@ -1,7 +1,5 @@
 """NATS JetStream: one stream with a replica on every node, and a subject for each key. The client never repeats a request."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """One node of PostgreSQL. Each statement is a transaction, and the client never repeats one."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ The client repeats commands, but its session lets each take effect once. Run as 
 journal: `python -m sim.systems.ridethrough FOLDER NODE`.
 """
 
-from __future__ import annotations
-
 import secrets
 import socket
 import sys

@@ -1,7 +1,5 @@
 """SQLite, the one that comes with Python, behind `sqlite_server.py`."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """The contract between the harness and a program that it tests as a black box."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """One node of Valkey, or of Redis where there is no Valkey, with an append-only file."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

@@ -2,8 +2,6 @@
 They cannot depend on `World`, because it depends on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 Hosts, links and clients know the world only as a `RunContext`.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from collections.abc import Generator, Hashable

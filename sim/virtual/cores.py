@@ -5,8 +5,6 @@
 experiments. It is smaller and faster than `sim.virtual.world.World`, and an experiment decides the delay of every single message.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping

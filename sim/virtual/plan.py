@@ -2,8 +2,6 @@
 plain data that can be saved as JSON, edited, and reduced to the faults that matter.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ A path names a place in the tree, such as `site/feed-1/rack-2`. Nodes are attach
 below it. Cuts are counted: if two outages of a place overlap, power returns only when both have ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 

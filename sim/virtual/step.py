@@ -1,7 +1,5 @@
 """One step of a walk (`sim.virtual.walks`), as a plan stores it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated, Final
 

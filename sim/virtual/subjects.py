@@ -1,7 +1,5 @@
 """The subjects of a simulated run. Each is either built in or given by the user as `module:name`. So are the oracles."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, fields, replace
 from functools import cache, partial

@@ -8,8 +8,6 @@ state. The last two parts are in `sim.virtual.phases`, with the further rounds t
 The plan of a walk has none of these parts. Its world only takes the plan's steps (`sim.virtual.walks`).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from random import Random

@@ -1,8 +1,6 @@
 """`python -m sim.workload` measures how well the ranking model ranks (HR@10 and NDCG@10) while it learns from a stream of
 interactions (user, item). It repeats this for several batch sizes."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Looks for settings with which the model ranks better than by default, for data on which a baseline is ahead."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -12,8 +12,6 @@ Similarities are computed for each question from lists of who took what. So memo
 the square of the number of items.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count, takewhile
 from typing import Any, Final

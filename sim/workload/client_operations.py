@@ -1,8 +1,6 @@
 """Executes operations with the project's client, and records each as an `Operation` of the history. Drills and simulated runs use
 it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any, Final, Protocol

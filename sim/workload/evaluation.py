@@ -1,7 +1,5 @@
 """Compares ranking models with each other and with the baselines on one sequence of interactions, by full ranking."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A hostile client with a valid TLS certificate. It attacks real or simulated nodes in several ways at once (`WAYS`)."""
 
-from __future__ import annotations
-
 import struct
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ This module does no I/O: the caller asks for the next operation and reports its 
 conflict. All values are unique, so that a checker can tell which write a read saw.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from typing import Final

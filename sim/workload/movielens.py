@@ -6,8 +6,6 @@ for research, but not commercially without permission. They are not part of this
 and a parsed copy is stored in the cache folder.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import ExitStack, suppress

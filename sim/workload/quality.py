@@ -11,8 +11,6 @@ Both belong to pairs (user, item), not to positions. So two runs with one stream
 batches differ or one of them loses interactions.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field

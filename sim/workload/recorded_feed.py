@@ -1,8 +1,6 @@
 """One feed without options, shared by many tasks as in a web service. Drills and simulated runs record its calls in their
 history."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Users who retry after a timeout, and a budget that limits their retries."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,8 +1,6 @@
 """The training data of the ranking model: a stream of positive interactions in time order, whatever its source. In an
 interaction, a user took an item, for example watched a film."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final

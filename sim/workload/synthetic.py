@@ -1,8 +1,6 @@
 """Generates synthetic training data for the ranking model: streams of interactions, in each of which a user took an item.
 `synthetic` has lasting tastes, like films. `trending` has items that come and go, like short videos."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

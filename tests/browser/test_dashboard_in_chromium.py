@@ -2,8 +2,6 @@
 
 With `--rewrite`, it also replaces the manual's screenshot of the dashboard."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

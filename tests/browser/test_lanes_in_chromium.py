@@ -1,8 +1,6 @@
 """Tests the page of a simulated run in a real browser. The page has a lane for each node, with the messages as arrows between
 them. Run by `make test-browser`; needs Debian's package `chromium`."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tests the report of a drill in a real browser. Run by `make test-browser`; needs Debian's package `chromium`."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

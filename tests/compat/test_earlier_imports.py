@@ -1,7 +1,5 @@
 """Imports tables with the code of earlier releases, and then again with today's: no row may be recorded twice."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Runs real nodes of earlier releases beside those of this one, up to the switch of the model and after it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

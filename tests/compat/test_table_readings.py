@@ -1,7 +1,5 @@
 """What any release read rightly gives the same rows today, and the reading of release 0.4.0 can still be reproduced."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

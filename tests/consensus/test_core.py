@@ -1,7 +1,5 @@
 """Tests of how the optional abilities of a core are found."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from unittest.mock import Mock

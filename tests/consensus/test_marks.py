@@ -1,7 +1,5 @@
 """Tests of coverage marks, which count how often rare branches are taken."""
 
-from __future__ import annotations
-
 from consensus import marks
 
 

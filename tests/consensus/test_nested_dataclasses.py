@@ -1,7 +1,5 @@
 """Messages that contain dataclasses."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, make_dataclass
 from typing import Any

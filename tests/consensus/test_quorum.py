@@ -1,7 +1,5 @@
 """Tests of quorums: any two share a member, and no member counts twice."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

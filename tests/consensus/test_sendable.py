@@ -1,7 +1,5 @@
 """Tests of the rules for the messages of a plugin protocol, and of the manual's table of them."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from pathlib import Path

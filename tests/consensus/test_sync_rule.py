@@ -1,7 +1,5 @@
 """Holds the lists of ordering rule 1 in `consensus.core`: which messages wait for the disk, and which are sent at once."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

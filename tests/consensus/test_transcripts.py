@@ -1,8 +1,6 @@
 """Tests the transcripts in `transcripts/`. These files contain commands for simulated servers, and what the servers' protocol
 cores do in response. `pytest tests/consensus/test_transcripts.py --rewrite` updates them after a change of a core."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Tests of the wire format: messages survive encoding and decoding, and bytes from untrusted senders are a valid message or a
 WireError."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 from typing import Any, get_args, get_origin, get_type_hints

@@ -1,7 +1,5 @@
 """Tests the conformance tests: each protocol here breaks one rule, and `protocol_bench.Bench` must report which one."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Conformance tests for disks without free space (`node.disk.NoSpace`), in memory and with real files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

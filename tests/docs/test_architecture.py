@@ -1,7 +1,5 @@
 """Tests that the architecture page shows the real tree, and the messages that nodes really send."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

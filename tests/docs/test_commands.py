@@ -1,8 +1,6 @@
 """Tests that the commands in the documentation work. Each is given to its own parser, and each that one machine can run is run,
 in the order of its page and with small sizes."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import re

@@ -1,7 +1,5 @@
 """Tests that links in the documentation lead somewhere, and that the scenario page lists what a scenario may contain."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs the query of the guide to imports with the real DuckDB, and compares the rows with those that the guide shows."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the reference page lists exactly the faults in the catalogue."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that the page of benchmarks names a command for its figures, and that its summary and the README repeat its tables."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

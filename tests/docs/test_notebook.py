@@ -3,8 +3,6 @@
 The cells are plain Python, so they run in the test's own process. A Jupyter kernel would need dozens of packages, and more time.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import tempfile

@@ -1,7 +1,5 @@
 """Tests that the page on Raft's features names tests and mutants that exist."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

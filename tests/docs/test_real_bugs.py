@@ -1,7 +1,5 @@
 """Tests of the pages about real bugs: their runs fail as the pages show, and pass if no safeguard is removed."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of the documentation site (`make docs`)."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests that the reference page of the tables lists exactly the columns that are written, in their order and with their types."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the examples in the documentation: they are short, and do what the page says."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests of what the tutorial on protocols says about its code. `test_commands.py` runs its commands."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

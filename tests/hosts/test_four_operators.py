@@ -1,7 +1,5 @@
 """Four operators follow docs/how-to/run-with-several-operators.md, under load."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

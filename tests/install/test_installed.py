@@ -1,7 +1,5 @@
 """Tests of the package as a user gets it: from a wheel or a git URL, without extras, in a new environment and an empty folder."""
 
-from __future__ import annotations
-
 import json
 import re
 import select

@@ -1,8 +1,6 @@
 """Tests that the project works at both ends of what pyproject.toml allows: with the lowest version of each package, and with
 the newest. It also works without the GIL. Each test installs it into a new environment."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Follows the guides and the README.txt of `deploy --to kubernetes` against a real control plane, with real nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

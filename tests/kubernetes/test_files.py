@@ -1,7 +1,5 @@
 """Tests of the files for Kubernetes that need no control plane."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that a text comes out of each kind of output as the same text."""
 
-from __future__ import annotations
-
 import csv
 import io
 import sys

@@ -1,7 +1,5 @@
 """Some messages have no code, so other releases recognise them by their words. These words must never change."""
 
-from __future__ import annotations
-
 import msgpack
 
 from node.io.security.credentials import revoked_text

@@ -1,7 +1,5 @@
 """Damaged frames, messages, commands and queries are understood or refused, and cause no other error."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from random import Random

@@ -1,7 +1,5 @@
 """Tests that the digest of a hash tree depends only on the current parts, not on earlier ones or on earlier digests."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 import pytest

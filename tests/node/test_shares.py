@@ -1,7 +1,5 @@
 """Tests of fair shares: a single owner may have everything, and when nothing is left, the owner with the most gives way."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests of the choice of the Python for the virtual environment."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The public functions take the values that a script has: dicts, scenarios, classes, ranges, paths and numpy's numbers."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import tomllib

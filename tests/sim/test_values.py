@@ -1,7 +1,5 @@
 """numpy's numbers become Python's, and classes get names by which they are loaded."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs `steady_load.py` on the operator's machine, and checks that no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Clients that write and read all the time while a test changes a local cluster. They are never restarted."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

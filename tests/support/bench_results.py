@@ -1,7 +1,5 @@
 """Parts of a benchmark's saved result, for tests that write a page without measuring."""
 
-from __future__ import annotations
-
 from sim.bench.machine import HostDescription
 
 MACHINE: HostDescription = {

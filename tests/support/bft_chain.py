@@ -1,7 +1,5 @@
 """Small chains of blocks with valid certificates, for tests of the BFT core's parts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from consensus.bft.block import Block, batch_digest, genesis

@@ -1,7 +1,5 @@
 """Three checkpoints of a BFT cluster with four members, and votes and certificates for them."""
 
-from __future__ import annotations
-
 from bft_chain import Growing, batch, checkpoint_at, checkpoint_vote, committee_of
 
 from consensus.bft.block import Block

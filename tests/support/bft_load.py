@@ -1,7 +1,5 @@
 """Bare BFT cores under a load of writes, on virtual time, with instant disks and a fixed delay for every message."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Complete replicas with real BFT cores, on a network and disks that a test controls."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterator

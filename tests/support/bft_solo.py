@@ -1,7 +1,5 @@
 """A single BFT core. The test plays the other members (with their keys), the disk and the clock."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

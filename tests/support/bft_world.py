@@ -5,8 +5,6 @@ Besides the rules of `faulty_driver`, it checks that cores hand out only entries
 nodes sign follows the rules of `signed_statements`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import sha256
 from random import Random

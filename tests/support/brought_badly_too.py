@@ -1,7 +1,5 @@
 """A plugin with an oracle that cannot be created."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sim.virtual.oracles.oracle import Oracle

@@ -1,7 +1,5 @@
 """The message classes of this project. Those of Raft are spread over its extensions, so they are found by their packages."""
 
-from __future__ import annotations
-
 # Importing these registers their messages.
 import consensus.bft.messages
 import consensus.raft  # noqa: F401

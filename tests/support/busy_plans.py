@@ -1,8 +1,6 @@
 """Plans for short simulated runs in which much happens. Clients are busy and impatient, and limits are so low that nodes take
 snapshots, compare digests and let sessions expire within three seconds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """A cluster of complete replicas whose committee can change."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """A page in headless Chromium that a test controls over the browser's debugging pipe. Needs Debian's package `chromium`."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import fcntl

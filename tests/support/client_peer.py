@@ -4,8 +4,6 @@ All nodes share one `PeerWorld`: the current leader, and a log that applies each
 do. A test can replace a node's reaction to one kind of message by a script.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any

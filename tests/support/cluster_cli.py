@@ -1,7 +1,5 @@
 """Runs scripts/cluster.py, in a new process or inside this one."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -4,8 +4,6 @@ The stand-in takes a pod's commands, environment, volumes and readiness probe fr
 root folder of its own. It does not schedule, and ignores users, resources and the other probes. An image is a copy of the folder
 from which it would be built, and runs with the Python of the tests."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Random faults for the simulated cluster of Raft cores in `core_world`."""
 
-from __future__ import annotations
-
 import random
 
 from core_world import CoreWorld

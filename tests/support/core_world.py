@@ -5,8 +5,6 @@ After every step it checks the five safety properties of the Raft paper (`raft_p
 `faulty_driver`. It counts how often each fault had an effect.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

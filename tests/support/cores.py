@@ -2,8 +2,6 @@
 
 A drill with real processes fails if a single answer takes 500 ms. On two cores, a cluster in another test is enough for that."""
 
-from __future__ import annotations
-
 import fcntl
 from collections.abc import Iterator
 from contextlib import contextmanager

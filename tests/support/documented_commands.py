@@ -1,8 +1,6 @@
 """Finds the commands in the documentation, gives them to their own parsers, runs them, and compares what they print with what the
 page shows."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Systems with known faults, for tests of drills. Their nodes only sleep; the client keeps the values."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Any

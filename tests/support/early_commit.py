@@ -1,8 +1,6 @@
 """Importing this module plants a bug in Raft: an entry counts as committed when one node less than a majority has it (against
 section 5.3 of the paper)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from consensus import quorum

@@ -1,7 +1,5 @@
 """A small use of the ranking model that calls each of its compiled loops."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.ranking import RankingMachine, RankingSettings, commands, queries

@@ -1,7 +1,5 @@
 """A protocol that needs every node for progress, for the conformance suite."""
 
-from __future__ import annotations
-
 from sim.examples.fixed_leader import FixedLeader
 from sim.virtual.subjects import ProtocolSubject
 

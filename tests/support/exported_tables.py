@@ -1,7 +1,5 @@
 """Small tables with the columns of real exports, and the rows that each of them means."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from random import Random

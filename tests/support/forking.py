@@ -1,7 +1,5 @@
 """Runs a function in a forked child."""
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 from collections.abc import Callable, Iterator

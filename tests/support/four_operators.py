@@ -1,7 +1,5 @@
 """Four operators of a BFT cluster, each with a folder of their own."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from script_inside import run_inside

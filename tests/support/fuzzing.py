@@ -2,8 +2,6 @@
 
 `FUZZ_ROUNDS=100 pytest tests/node -k fuzz` runs 100 times as many cases."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from itertools import pairwise

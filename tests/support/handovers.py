@@ -1,7 +1,5 @@
 """Rosters and handovers with real keys, made without a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 

@@ -1,7 +1,5 @@
 """The disk of a freshly installed host: a minimal Debian with systemd, sshd and Python."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import shutil

@@ -1,7 +1,5 @@
 """The HTTP interface of a node on a real socket, and a client for it."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from collections.abc import AsyncIterator, Callable

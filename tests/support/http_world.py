@@ -1,7 +1,5 @@
 """A fake node, and requests without a network, for tests of the HTTP interface of nodes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The incoming connections of a node, in memory instead of over a network."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Installs the project into new environments, as a user does."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Creates the folder of a plausible run that never took place, as input for tests of the reports."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import random

@@ -7,8 +7,6 @@ The function runs in a forked child, which ends as after SIGKILL: no `finally` r
 from Python that changes a name, or opens or syncs a file to write it. This does not lose unsynced data; `sim.crash` does that.
 """
 
-from __future__ import annotations
-
 import fcntl
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Measures the memory of a real node that learns about the same users and items for a while."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

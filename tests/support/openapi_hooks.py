@@ -1,7 +1,5 @@
 """Corrects the valid requests that schemathesis makes, where a rule cannot be written as a JSON schema."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import schemathesis

@@ -1,8 +1,6 @@
 """An oracle that reports normal behaviour as a violation, so that every run with a crash fails, and a kind of fault without
 effect."""
 
-from __future__ import annotations
-
 from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, Kind
 from sim.virtual.hosts.host import Host

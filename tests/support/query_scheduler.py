@@ -1,7 +1,5 @@
 """Short ways to create a `QueryScheduler`, the queue of a replica's queries, and queries for it."""
 
-from __future__ import annotations
-
 from node.protocol import Consistency, Query
 from node.requests.queries import QueryScheduler
 

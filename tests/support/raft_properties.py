@@ -4,8 +4,6 @@ Each property's function returns None if it holds, and otherwise a description o
 core's own helper methods, so a bug in those cannot hide a violation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A single Raft server. The test plays its peers, its disk and its clock."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

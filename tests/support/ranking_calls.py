@@ -1,7 +1,5 @@
 """Short ways to command and ask a ranking machine."""
 
-from __future__ import annotations
-
 from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking.answering.rows import decode_rows
 from node.ranking.batches import observe_batches

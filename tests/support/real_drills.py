@@ -1,7 +1,5 @@
 """What a test may expect of a drill on real processes, which shares its machine with other tests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,8 +1,6 @@
 """Hosts on which tests follow the guides: containers that boot a real systemd, each with a disk and a network of its own. The
 operator reaches them with real ssh and scp."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Clusters of real nodes without the relay of a local cluster: folders, processes, and connections for single messages."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """Waits for the reason why a client cannot connect."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A relay, which forwards the connections between nodes in three power domains, and connections through it."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import AsyncIterator

@@ -1,8 +1,6 @@
 """A single replica: `Bench` has a scripted core, and the test decides when its disk jobs are done. `Alone` is the only member of
 a Raft cluster, and its power can fail between any two disk operations."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any

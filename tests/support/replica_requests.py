@@ -1,7 +1,5 @@
 """Requests of a client to a single replica (`replica_bench.Bench`)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from replica_bench import Bench

@@ -1,7 +1,5 @@
 """Complete replicas with a user's machine, whose code a test changes between two starts. Messages and disk jobs take no time."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs a script in the test's own process. A new process would need a second or more to import everything again."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import runpy

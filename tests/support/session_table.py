@@ -1,7 +1,5 @@
 """A small state machine behind a session table, and commands for it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from node.protocol import Outcome, Refused

@@ -1,8 +1,6 @@
 """Scripted nodes of a BFT cluster, for tests of the client. Any node accepts signed requests, and all nodes report the
 results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks what honest BFT nodes sign."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from consensus import wire

@@ -1,7 +1,5 @@
 """Cheap signatures for tests of signed requests. A `Signer` signs with its seed, and a `Ring` verifies with the public key."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b, sha256
 

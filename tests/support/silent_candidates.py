@@ -1,7 +1,5 @@
 """Importing this module plants a bug in Raft: no node ever asks for votes, so there is no leader and no progress."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from consensus.raft.election import Election

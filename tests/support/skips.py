@@ -1,8 +1,6 @@
 """Makes a skipped test an error where the machine is supposed to have everything, as in CI. Otherwise a missing program would
 turn a whole group of tests off without anybody noticing."""
 
-from __future__ import annotations
-
 import os
 import re
 

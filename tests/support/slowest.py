@@ -1,8 +1,6 @@
 """Prints where a run of the tests has spent its time. pytest's `--durations` lists only single phases of single tests, and so
 misses a file with many tests that each repeat the same set-up."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """A single core of any protocol. The test plays its peers, its disk and its clock."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Clusters of substitute processes (tests/sim/local/standin.py) under a supervisor."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ Everything is drawn from one seed. There are five nodes in three domains, a lead
 write and query, a partition, a power cut, a pause, a slow link, a second election, and, if requested, a violation at the end.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@ the tracer is the program's parent.
 
 The tracer waits for all children of its process, so it gets a process of its own, which runs this file."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -22,8 +22,6 @@ one command. The commands:
     status               print role, term and log of each server
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Callable

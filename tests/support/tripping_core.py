@@ -1,7 +1,5 @@
 """Importing this module plants a bug in Raft: a core raises an exception when it receives a vote request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from consensus.raft.election import Election

@@ -1,7 +1,5 @@
 """Protocols with one mistake each in what they send or store."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from consensus.core import Out, Record

@@ -4,8 +4,6 @@ Debian 12's Wine is too old, so that of Debian 13 runs in a container. It and th
 in `.cache/wine`, which can be deleted at any time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

@@ -1,8 +1,6 @@
 """Slow and simple checkers of linearizability, for operations on one key. They share no code with the real checkers, and tests
 compare the results of both."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import permutations
 from random import Random

@@ -1,7 +1,5 @@
 """Importing this module takes from the process what only Linux has. That finds our own uses; it is no test on another system."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import re

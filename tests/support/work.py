@@ -1,7 +1,5 @@
 """Measures work by counting, so that the result is the same on a busy machine and on an idle one."""
 
-from __future__ import annotations
-
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator

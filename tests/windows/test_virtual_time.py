@@ -1,7 +1,5 @@
 """Whatever runs on virtual time runs with a Python for Windows, and gives the same results as on Linux."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -15,8 +15,6 @@ up: the operator withdraws the request, and waits for these blocks.
 Nothing here is stored. After a restart, the operator must ask again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

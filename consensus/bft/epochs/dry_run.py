@@ -10,8 +10,6 @@ the members choose different entries all the same, the caller asks again.
 `DryRuns` is the part of a member that answers the roll call, and `Proof` that of the caller. Times are in microseconds.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterable, Sequence
 from struct import Struct

@@ -5,8 +5,6 @@ The members therefore keep the blocks of the ended epoch for some seconds, and s
 node fetches the blocks as usual (`sync`), and enters the next epoch when it has delivered them all, or has waited too long.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.bft.certificates import decode_checkpoint

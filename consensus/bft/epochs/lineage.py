@@ -35,8 +35,6 @@ What is trusted: Members that have left may all turn Byzantine, and can then sig
 that has entered a later epoch never looks at such a signature again. One that knows only their epoch can be misled by them.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from consensus.bft.certificates import CertificateError, CheckpointCertificate, decode_checkpoint

@@ -9,8 +9,6 @@
 All answers are certificates, so the node need not trust whoever sends them.
 """
 
-from __future__ import annotations
-
 from consensus.bft.epochs.last_blocks import LastBlocks
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.messages import Certificates, Handover, NewsRequest

@@ -8,8 +8,6 @@ A change of the committee takes these steps at a node:
    and calls `Transition.take_over` on the new `Transition`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final

@@ -32,8 +32,6 @@ number, an honest member therefore follows an honest leader. Its block is then c
 the honest members are in the same round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

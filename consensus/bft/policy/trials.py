@@ -10,8 +10,6 @@ all in time makes no trials. One that has stretched the time-outs is repeated, s
 result also keeps a member from being called slow merely because the clients write to it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.bft.messages import ProbeReply

@@ -23,8 +23,6 @@ liar among them is one fault too many, and could as well stop the cluster by sil
 `Timing.longest`, without harm to safety. They are back as soon as the domain has returned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

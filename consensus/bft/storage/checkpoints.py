@@ -18,8 +18,6 @@ whether the snapshot was stored or not. A new target is always ahead of the earl
 older and older states, and the node might never catch up (compare CVE-2025-24371 of CometBFT).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final

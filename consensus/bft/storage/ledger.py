@@ -7,8 +7,6 @@ are handed out to be applied) when it is also durable. It is deleted after a lat
 The *anchor* or *base* is the block from which the journal starts. A snapshot covers all entries up to it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 

@@ -1,8 +1,6 @@
 """Accepts batches from this node's clients and from other members, and puts them into the ledger's `payloads`. Sends this node's
 own batches to all members, and again if they are not ordered in time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

@@ -17,8 +17,6 @@ A batch may enter the log twice. Preventing that would take a table of all batch
 repeated command harmless.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -17,8 +17,6 @@ proof to changes of the committee. A member on an older copy of its disk may not
 away if it has voted for a block whose parent is newer than the certificate that it now calls its highest.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from consensus.bft.messages import ReadRequest

@@ -1,8 +1,6 @@
 """The records of the BFT core in its journal: their formats, the signed state that they preserve, and how they are written and
 read."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

@@ -28,8 +28,6 @@ The proof counts the member as honest throughout. So any number of members may f
 from all quorums until it has rejoined. The proof requires that the process from before the loss has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from consensus.bft.block import batch_digest

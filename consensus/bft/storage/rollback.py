@@ -10,8 +10,6 @@ the copies. Its signers that were restored fall silent, and only the members out
 these are a quorum, one of them is intact and has voted for each block that was committed, as in the proof in `rules`.
 """
 
-from __future__ import annotations
-
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
 from consensus.bft.storage.ledger import Ledger
 

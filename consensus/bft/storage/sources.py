@@ -19,8 +19,6 @@ Each kind of download has its own way to keep a slow peer from setting the pace:
   twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from consensus.core import NodeId

@@ -8,8 +8,6 @@ chain has. Each peer gets a bounded number of bytes within a given time.
 Nor can it set the pace. What is certified is requested from its voters, who share this node's time (`sources`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ T1  For each block in the tree except the root, the tree also contains the paren
 T2  The committed blocks form one path from the root. New ones are only added at its end. Blocks on other branches are deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from consensus.bft.block import Block

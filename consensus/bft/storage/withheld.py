@@ -8,8 +8,6 @@ does not see the leader's signature, and need not: one of these voters is honest
 any other vote. A block with fewer votes is not fetched, because that would save the turn of a leader that deserves to lose it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.bft.chain import Leader

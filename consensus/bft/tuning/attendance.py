@@ -12,8 +12,6 @@ A1 and A2 apply only to rounds that ended a while ago and were followed by two m
 some votes go only to the next leader, but never two in a row (`voter`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -16,8 +16,6 @@ Nobody can prove that a member is slow, so nobody takes its turns away. It stops
 like a dead one (`rotation`). It still votes. The probes go on meanwhile, so it need not lead to find out that it is well again.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from typing import Final
 

@@ -9,8 +9,6 @@ latency grows by the same factor on a fast and on a slow machine. All of this is
 part of its round, and choose its batches.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -5,8 +5,6 @@ keep arriving. A client that waits for its answers sends nothing during a pause,
 look alike until somebody pauses. So a pause is also an experiment, which is repeated less and less often while it fails.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 RESTS: Final = (0, 0, 0, 16, 256)

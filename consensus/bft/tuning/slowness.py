@@ -17,8 +17,6 @@ A member is slow if its late turns take `COST_PERCENT` of the time in which the 
 those of the others. It makes no difference how many punctual turns lie between them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from typing import Final

@@ -15,8 +15,6 @@ first leader could choose: it could leave probation out, or lock out members of 
 Nothing here is stored. Members repeat their consent until the switch is committed, and from then on every block has the domains.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.bft import chain

@@ -13,8 +13,6 @@ In a slow cluster an election lasts far longer than the time after which the oth
 in one waits for it (`Timeouts.vote`), and of two servers that ask for pre-votes at the same time, one yields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -9,8 +9,6 @@ those candidates anyway (paper, 5.4.1), so they delay no election either. They a
 that announces entries and then fails for good must not stop the cluster.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.core import NodeId, Out

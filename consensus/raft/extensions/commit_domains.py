@@ -5,8 +5,6 @@ which still needs a majority, so it cannot make Raft unsafe. A leader that hears
 successor that hears more (`consensus.raft.extensions.leadership_transfer`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from consensus import quorum

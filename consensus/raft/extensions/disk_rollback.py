@@ -21,8 +21,6 @@ index would not be enough for this, because it leaves nothing on the disks of Q.
 If no voter has evidence, the old copy can help to elect a leader that lacks a committed entry (`log_conflicts`).
 """
 
-from __future__ import annotations
-
 import copy
 import random
 from collections.abc import Sequence

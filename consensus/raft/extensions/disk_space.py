@@ -5,8 +5,6 @@ many other entries as fit. A follower reports in each reply whether its disk is 
 could store. If its own disk is full, it leaves the leadership to a server with space, provided that there is one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from consensus import quorum

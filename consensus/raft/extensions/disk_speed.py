@@ -4,8 +4,6 @@ The paper's servers either work or have stopped. But heartbeats need no disk, so
 peers, although it can neither vote nor store entries. So each server times its own writes.
 """
 
-from __future__ import annotations
-
 from consensus.raft.persistent import PersistentState
 from consensus.raft.timing import Timeouts
 

@@ -4,8 +4,6 @@ In the paper, every voter is as good a leader as any other. But a real one may b
 witness, which has no state machine. Such a server still votes and stores the log.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.raft.extensions.disk_space import DiskSpace

@@ -7,8 +7,6 @@ a short wait. As in TCP Vegas, the leader finds that out by timing its messages:
 The window ends where entries have *arrived*, not where they are durable, because a slow disk needs many entries for each sync.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.core import NEVER

@@ -17,8 +17,6 @@ If the leader lacks power domains and cannot reach the only suitable successor, 
 elections for a while.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

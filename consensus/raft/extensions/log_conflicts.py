@@ -11,8 +11,6 @@ A server on an older copy of its disk can help to elect such a leader, if none o
 - It does not vote, and sends no digests or snapshots, so that its history does not spread to a part of the cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from consensus.core import Out

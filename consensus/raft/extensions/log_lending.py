@@ -31,8 +31,6 @@ later log. And a server that must not lead sends pre-votes for this purpose alon
 One case remains in which this does not help: C's last entries are of a term of which the sender has none, and the entries between
 the last one that C knows to be committed and the first one that C lacks do not fit into one message."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from consensus.core import NodeId, Out

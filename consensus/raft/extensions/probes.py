@@ -11,8 +11,6 @@ The *distance* of a link is the shortest round trip that it has had. It belongs 
 change of the members. Both ends remember it, so it also outlasts a restart of one of them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -12,8 +12,6 @@ Why this is safe: The server has won the term, so no other one leads it. It resu
 changed, and so it has promised nothing in between. For its peers, it is a leader that was paused and has lost some messages.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from consensus.core import NodeId

@@ -5,8 +5,6 @@ the silence for a failure, and the election would make things worse. Here, each 
 a follower whose reply will be late says at once that it is `Alive`. That counts for no commit and no read round.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from consensus.core import NEVER, NodeId, Out

@@ -13,8 +13,6 @@ candidate passes all of them on when it requests votes. So a majority elects nob
 gone back in time. No server has to wait for that, and one of release 0.8.0 simply remembers nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

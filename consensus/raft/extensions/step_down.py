@@ -16,8 +16,6 @@ These are all the ways in which a leadership ends. The methods are those of `con
 7. It finds that another server has committed other entries than it has: `snapshot_offered`.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from consensus.marks import sometimes

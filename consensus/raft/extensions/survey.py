@@ -10,8 +10,6 @@ passes that on.
 None of this decides who leads, so a lost, late or wrong message only costs time.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from consensus import quorum

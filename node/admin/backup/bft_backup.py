@@ -8,8 +8,6 @@ If the committee has changed, the backup lists the first one, and has the handov
 epoch has a fingerprint, which also covers the handovers before it. An earlier fingerprint verifies the later backups, too, but
 only the newest is safe from members who have left."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

@@ -13,8 +13,6 @@ If a member shows the handover of a later committee, all steps begin again with 
 its epoch, because the next committee may have acknowledged writes. Once it has, every quorum in step 1 has an honest member that
 shows the handover, or leads step 2 to that end (`consensus.bft.epochs.lineage`)."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Callable

@@ -6,8 +6,6 @@ a history is never final. It is there to prove that the earlier ones are.
 
 A history is of one epoch. If that epoch has no checkpoint yet, the handover with which it began takes the place of one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final

@@ -7,8 +7,6 @@ So the highest certified block leads back over all these writes.
 The disks may be in different epochs. Their handovers lead to the newest committee, and the quorum must be one of that committee.
 A member whose disk is in an earlier epoch has signed nothing in the newest one."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

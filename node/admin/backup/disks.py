@@ -1,7 +1,5 @@
 """Opens the data folders of a cluster's nodes, or copies of them, for a backup or a recovery."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path

@@ -10,8 +10,6 @@ One node is enough, and it need not lead. There are three steps:
 If a node fails in any step, the next one is asked. So it is if a node sends slowly; the fastest of such nodes is asked again at
 the end. Nodes are not tried side by side, as in `bft_download`, because each of them would have to write a snapshot."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections import deque

@@ -1,8 +1,6 @@
 """Creates a new cluster with the state of an old one, for `ridethrough cluster recover`. It is written completely or not at all.
 A BFT cluster begins a new log with that state (`node.storage.first_state`)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path

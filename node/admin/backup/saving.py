@@ -3,8 +3,6 @@
 The state of a local cluster is rebuilt from the nodes' disks. That of a deployed one comes over the network (`download.py`,
 `bft_download.py`)."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """What a backup or a recovery needs to know about the cluster that it reads. The nodes may run here or on other machines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

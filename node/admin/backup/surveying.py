@@ -3,8 +3,6 @@
 With BFT, no single node is trusted. A backup has a snapshot that a quorum has signed and the final blocks after it, and whoever
 reads it computes the state (`node.admin.backup.bft_backup`)."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Collection, Mapping, Sequence

@@ -17,8 +17,6 @@ node and clients, and with `committee.toml`. `ca.pem` is then the operator's own
 binary protocol trusts `authorities.pem`, which has those of all operators.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import ipaddress

@@ -1,7 +1,5 @@
 """Adds manifests for Kubernetes, and the files of a container image, to the files of a cluster on several machines."""
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -16,8 +16,6 @@ There is no common certificate authority. Each operator has one, which can issue
 (`node.io.security.certificates`).
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import re

@@ -4,8 +4,6 @@ Equal fingerprints show only that all operators have the same file. The author s
 else is a member. `node.admin.deployment.operators` refuses what is never right. This module warns of what the operators may have
 agreed on, but would not notice otherwise."""
 
-from __future__ import annotations
-
 import dataclasses
 import ipaddress
 from collections import defaultdict

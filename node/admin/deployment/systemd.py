@@ -1,8 +1,6 @@
 """Prepares the files of a cluster on several machines for hosts with systemd. Adds a unit, the program, its installer, and
 instructions."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from collections.abc import Mapping, Sequence

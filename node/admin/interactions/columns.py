@@ -1,7 +1,5 @@
 """Finds out which columns of a table hold the user, the item and the other parts of an interaction."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final

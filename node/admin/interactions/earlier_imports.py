@@ -7,8 +7,6 @@ Release 360b5e8b has a reader of its own. Release 31bbd3b0 is today's reader wit
 is today's reader with `ReadOptions.trusting`.
 """
 
-from __future__ import annotations
-
 import csv
 import gzip
 import math

@@ -1,7 +1,5 @@
 """Decides what a row of an event log teaches the model: its type or its label gives it a weight, or leaves it out."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections import Counter

@@ -1,7 +1,5 @@
 """Reads an id or a time that stands in several columns."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads interactions from a table, for `import` and for the training data of drills."""
 
-from __future__ import annotations
-
 import hashlib
 import operator
 import shlex

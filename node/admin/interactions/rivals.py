@@ -5,8 +5,6 @@ values that do not fit never drops a row, and gets a warning. The user is asked 
 if two clear columns of types or labels disagree.
 """
 
-from __future__ import annotations
-
 import shlex
 import zlib
 from collections.abc import Callable, Collection, Iterator, Sequence

@@ -4,8 +4,6 @@ Every shop has its own words for an order that came to nothing, such as `wc-canc
 word decides whether there is a warning. The user is shown the values, and judges them.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections import Counter

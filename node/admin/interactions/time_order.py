@@ -1,7 +1,5 @@
 """Puts rows in the order of their times, in bounded memory."""
 
-from __future__ import annotations
-
 import operator
 import tempfile
 from bisect import bisect_left, bisect_right

@@ -1,8 +1,6 @@
 """What all changes of members have in common, in a local cluster and in a deployed one: the lock of the folder, the record of
 unfinished commands (`joining.py`), and the steps that need a client (`member_changes.py`). The functions raise ClusterError."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -11,8 +11,6 @@ clusters, which differ only in their `Site`:
 Each step does only what is not done yet, so a command that was interrupted can be run again. All functions raise ClusterError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import string

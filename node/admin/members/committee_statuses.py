@@ -3,8 +3,6 @@
 A status may come from a Byzantine member, so this module relies on none of its keys or types.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Any, Final

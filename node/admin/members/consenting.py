@@ -1,8 +1,6 @@
 """Changes the committee of a BFT cluster that has several operators. One of them makes the file of the next committee
 (`propose`), and each asks only their own node to consent to it (`consent`). The functions raise ClusterError."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TypedDict

@@ -1,8 +1,6 @@
 """Adds, replaces and removes the nodes of a running cluster on several machines (`node.admin.deployment.files`). The steps for
 Raft are here, and those for BFT in `node.admin.members.committee_change`."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Sequence
 from functools import partial

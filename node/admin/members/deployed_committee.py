@@ -6,8 +6,6 @@ members, and they change the committee by themselves when the node has caught up
 Callers hold the folder's lock.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence

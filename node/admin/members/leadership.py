@@ -1,7 +1,5 @@
 """Moves the leadership of a cluster. The steps are the same for local, deployed and virtual clusters."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

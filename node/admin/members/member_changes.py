@@ -1,7 +1,5 @@
 """The steps of a change of members that need only a client. They are the same for local, deployed and virtual clusters."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager

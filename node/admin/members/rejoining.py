@@ -1,8 +1,6 @@
 """Plain `replace` for a BFT cluster. A member whose disk is lost, damaged or restored from a copy keeps its name and key, so the
 committee need not change. It gives up its files (`node.storage.forgetting`) and rejoins (`consensus.bft.storage.rejoining`)."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from typing import Any, Final, TypedDict

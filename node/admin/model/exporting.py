@@ -1,7 +1,5 @@
 """Writes a version of the ranking model to files: its users, its items, and facts about it."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

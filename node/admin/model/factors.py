@@ -1,7 +1,5 @@
 """Loads factors that were trained elsewhere, or that `export` has written, into the live version of the ranking model."""
 
-from __future__ import annotations
-
 import re
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence

@@ -7,8 +7,6 @@ The notes are in the folder that the command was given. A deployed cluster has m
 So its notes are also in the user's cache folder, which all imports of this user on this machine share.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

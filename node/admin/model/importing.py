@@ -6,8 +6,6 @@ ones. So the importer may send rows again whenever it does not know what became 
 lost, or in a new process.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence

@@ -1,8 +1,6 @@
 """Single requests to the ranking model of a running cluster, for `ridethrough model rank` and `observe`. They return plain data,
 and raise ClusterError."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Rows that are held by columns, so that built-in functions can work on a whole column where a loop would take row after row."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import compress

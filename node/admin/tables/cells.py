@@ -4,8 +4,6 @@ Each reader is made from a sample of its column, because a cell alone is often a
 title among titles. With `earlier`, a reader gives what it gave in release 31bbd3b0 (see `Format.earlier`).
 """
 
-from __future__ import annotations
-
 import json
 import math
 import operator

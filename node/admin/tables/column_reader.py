@@ -1,7 +1,5 @@
 """Applies a reader of single cells (`cells.py`) to many cells of a column, with the same outcome as one cell after the other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from types import NoneType

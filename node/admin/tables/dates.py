@@ -1,7 +1,5 @@
 """Dates that do not say how they are to be read: `01/02/03`, and numbers such as 20260131 or 1769817600000."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime

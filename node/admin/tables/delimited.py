@@ -1,7 +1,5 @@
 """Text tables: their encoding, their separator, and how a line is split into fields."""
 
-from __future__ import annotations
-
 import codecs
 import csv
 import io

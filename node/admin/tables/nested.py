@@ -4,8 +4,6 @@ Each field of an object is a column, named by its path: `user.id`. The fields of
 `items[].sku`. If one of them is read, each element of the list gives a row.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Sequence
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """Reads several files as one table, such as the folders that Spark and Hive write."""
 
-from __future__ import annotations
-
 import os
 import re
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """What tools write where they have no id. Taken as an id, such a mark would make one user of all unknown visitors."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """Opens a table of any format, and finds its header."""
 
-from __future__ import annotations
-
 import re
 import warnings
 import zipfile

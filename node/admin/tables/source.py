@@ -1,7 +1,5 @@
 """The bytes of a table: from a file, a pipe or standard input; compressed, or in an archive."""
 
-from __future__ import annotations
-
 import bz2
 import codecs
 import gzip

@@ -1,7 +1,5 @@
 """Splits many lines of a text table at once, where that plainly gives the same fields as `Splitter` does line by line."""
 
-from __future__ import annotations
-
 import csv
 import io
 from collections import deque

@@ -1,7 +1,5 @@
 """What the readers of all formats have in common."""
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from collections import Counter

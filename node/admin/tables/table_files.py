@@ -1,7 +1,5 @@
 """Writes tables as CSV and Parquet files. Each row is an instance of a dataclass, whose fields are the columns of the table."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import dataclasses

@@ -3,8 +3,6 @@
 A node closes the connection over which a malformed message came, so one wrong argument would also hold up all other calls.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 import reprlib

@@ -1,7 +1,5 @@
 """`Client.begin` under asyncio, where the command is sent and settled by another thread than the caller's."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol, cast

@@ -1,7 +1,5 @@
 """Runs a client's trio loop in a thread of its own, for callers that block and for those under asyncio."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ client therefore pauses after a bundle, but only while its commands overlap and 
 (`consensus.bft.tuning.pauses`). A program that waits for its results before it sends more is not slowed down.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

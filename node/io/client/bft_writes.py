@@ -14,8 +14,6 @@ client now and then sends a new command to that many nodes at once, in order to 
 keep the time-out at what the timed one has needed, but cannot raise it further.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final

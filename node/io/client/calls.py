@@ -1,7 +1,5 @@
 """Converts between Python values and the bytes that a client exchanges with a `StateMachine`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.encoded import MethodCall

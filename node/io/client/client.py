@@ -12,8 +12,6 @@ The client's background tasks need trio. Under asyncio they run in a thread (`no
 its work there. `node.io.client.sync.SyncClient` has blocking methods, for scripts and notebooks.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -3,8 +3,6 @@ closing.
 
 The write paths do no I/O: they put messages into the queues of connections, and take the time from the `Sender`."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable, Iterator

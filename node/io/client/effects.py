@@ -1,7 +1,5 @@
 """Finds out from the result of a command whether the state machine has carried it out."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

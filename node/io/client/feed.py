@@ -5,8 +5,6 @@ heartbeats, and a database cursor may work only in the thread that opened it. Th
 alone touches the feed's record of its writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@ are valid ids, so a node cannot tell that they were not meant. A node also sees 
 many. So the whole argument is checked here, before the first command is sent.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from collections.abc import Iterable, Mapping, Sequence, Set, Sized

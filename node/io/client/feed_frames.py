@@ -5,8 +5,6 @@ the factors of the wrong users or items. So the shape and the labels are checked
 They only decide whether it is refused or gets a warning: the ids are never taken from the rows.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 import warnings

@@ -17,8 +17,6 @@
 Relative paths start at the folder of the file. The folder of a local cluster (`ridethrough cluster`) has such a file.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Both loops wait on one epoll object, which reports each event only once. So a ch
 would take away events for which the parent's client waits. trio has no public way to prevent that.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

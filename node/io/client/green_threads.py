@@ -4,8 +4,6 @@ The client's trio loop needs a real thread and the system's `epoll` or `kqueue`,
 libraries replace all three. Without a check, the call would hang, or end in an error deep inside trio.
 """
 
-from __future__ import annotations
-
 import _thread
 import queue
 import select

@@ -5,8 +5,6 @@ problem: their answers are stale, or they wait for a quorum until another node h
 such a node again. Times are in seconds.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from node.protocol import Consistency

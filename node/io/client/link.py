@@ -1,8 +1,6 @@
 """A client's connections. A `Link` keeps it connected to one node: it reconnects, sends heartbeats, and passes messages to their
 handlers. `Links` follows the members, which can change. `Sender` decides when messages are sent."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence

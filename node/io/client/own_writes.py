@@ -7,8 +7,6 @@ removed must not come back even then, so the feed leaves that out by itself.
 This module does no I/O and reads no clock. Times are in seconds.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass

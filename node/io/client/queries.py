@@ -14,8 +14,6 @@ Nodes that lag behind the others are asked last (`node.io.client.laggards`). A q
 it, and briefly looks for a fresh one. It does not if all other nodes are known to lag, too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

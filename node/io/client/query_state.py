@@ -3,8 +3,6 @@
 This module does no I/O and reads no clock. `node.io.client.queries` sends the requests and reports the replies.
 """
 
-from __future__ import annotations
-
 import random
 from abc import abstractmethod
 from collections.abc import Collection, Mapping

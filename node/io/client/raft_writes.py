@@ -12,8 +12,6 @@ answering the commands before it, or while data is on its way to the leader. But
 commands at once, even if it has also led the last one.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Iterable

@@ -1,8 +1,6 @@
 """Gets one ranking for a feed: with the feed's own writes if they come soon, and otherwise without them
 (`node.io.client.own_writes`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final

@@ -6,8 +6,6 @@ trying one delays nothing. Distance and an overloaded leader slow down all route
 A change of the route sends all unanswered commands again, and a backlog delays the pings of whichever route carries it. So a
 route that works gets as much extra time as its pings are late. By then, a backlog has drained."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final

@@ -7,8 +7,6 @@ A client that starts without a roster has only the names in its configuration. I
 from more of these nodes than may lie. It keeps each roster that it adopts, so after a restart, one honest node is enough.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import trio

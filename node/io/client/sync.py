@@ -1,7 +1,5 @@
 """A blocking client for scripts and notebooks. It runs trio in a background thread, and can be called from any thread."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The ranking model of a cluster with blocking methods, for scripts, notebooks and programs with threads."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self, cast

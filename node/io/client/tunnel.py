@@ -1,7 +1,5 @@
 """The client's end of a tunnel: a connection to the leader that runs through a follower (`node.replica.tunnels`)."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Any, Final

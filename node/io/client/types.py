@@ -1,7 +1,5 @@
 """The types shared by all parts of a client: errors, results, settings, and the budget and the waits of retries."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

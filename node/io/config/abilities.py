@@ -1,7 +1,5 @@
 """What a protocol can do. Code outside the protocols asks here, and does not compare their names."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Where a node reaches the other members. The members of a cluster can change while the node runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final

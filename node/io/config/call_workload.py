@@ -1,7 +1,5 @@
 """Draws the calls that the clients of a test send to a `StateMachine`. See `sim.virtual.subjects.Workload`."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from random import Random

@@ -8,8 +8,6 @@ only the newest, and no handover. The tools put the first one beside each `clien
 refuse a `client.toml` that has the members' keys.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ These dataclasses define the keys of the file with their units, defaults and bou
 every key; a test compares it with the dataclasses.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 All problems of a file are reported together. Each problem names the key, what is wrong, and what would be right.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path

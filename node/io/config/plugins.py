@@ -5,8 +5,6 @@ Nodes, drills and the simulator (`sim.virtual.subjects`) all accept such a name.
 simulations.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import inspect

@@ -1,7 +1,5 @@
 """Warns about voters that are placed badly: the loss of one power domain would stop all writes, or one voter adds nothing."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 

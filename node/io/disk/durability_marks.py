@@ -20,8 +20,6 @@ The marks folder also keeps what is needed to undo an operation (files `kept-*`)
 replaced file, or the bytes that a truncation has removed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

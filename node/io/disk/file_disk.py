@@ -9,8 +9,6 @@ fsync, the kernel may have dropped the unsynced data, and may still report succe
 operation has no space, it raises NoSpace, changes nothing, and can be repeated. Operations that need none still work.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Notices a data folder whose file system does not survive a power cut."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

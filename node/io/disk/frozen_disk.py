@@ -5,8 +5,6 @@ file that it has removed, so an open descriptor does not preserve its content. A
 its last writes had never happened. So the journal is read into memory at once, and read again if the node has interfered. A
 snapshot is only opened: its hashes show whether it was read completely. Archived segments never change."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -14,8 +14,6 @@ So a node that starts *reloads* its segments, its snapshots and the files that r
    start.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

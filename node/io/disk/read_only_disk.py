@@ -1,7 +1,5 @@
 """A disk for reading the folder of a stopped node, or a backup."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

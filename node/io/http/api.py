@@ -4,8 +4,6 @@ The HTTP server runs in its own thread with its own trio loop, so that parsing r
 consensus protocol. The API is described in docs/reference/http-api.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -3,8 +3,6 @@
 Each node has an HTTP server. The rest of the node, which answers queries and submits commands, is called the *backend* here.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping

@@ -3,8 +3,6 @@
 Only the values of the key-value store have entity tags, and nothing has a date of modification. A write with a condition that
 the node cannot evaluate is refused, because ignoring the condition would overwrite what the client meant to protect."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

@@ -1,8 +1,6 @@
 """A client's connection to a node's HTTP server: waits for requests, reads them, sends responses, and detects whether the client
 has disconnected."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

@@ -7,8 +7,6 @@ waits for others to arrive. Whatever is unusual is left to the route's handler: 
 busy replica, a large model. Both ways give the same response.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

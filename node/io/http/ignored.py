@@ -3,8 +3,6 @@
 They are not refused, because gateways and tracers add their own. But `?consistency=linearizable` on a route that reads its
 parameters from the body must not go unnoticed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Final

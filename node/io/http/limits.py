@@ -1,7 +1,5 @@
 """The limits of an HTTP server. A starting node needs them before it loads the server, so this module imports no part of it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

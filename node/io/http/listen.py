@@ -9,8 +9,6 @@ listening for some milliseconds (`Acceptor`). The kernel then refuses new connec
 pool of connections looks the same at first, but soon stops. `Burst` tells the two apart.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

@@ -3,8 +3,6 @@
 `render` describes exactly the routes that the server has. A test makes requests from the document, sends them to real nodes, and
 checks the responses against the document. The limits in the schemas come from the modules that enforce them."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping

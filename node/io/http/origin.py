@@ -11,8 +11,6 @@ There is one exception: programs and load generators often send an arbitrary `Ho
 is accepted if the request has none of the headers that browsers send, such as `User-Agent`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Mapping
 from pathlib import Path

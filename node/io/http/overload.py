@@ -23,8 +23,6 @@ The HTTP server also follows these rules:
   of rank requests.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 `RankParameters` has the names, limits, defaults and meaning of the latter in one table. The server reads requests with it, and
 `node.io.http.openapi` describes it in the OpenAPI document."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping

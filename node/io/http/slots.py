@@ -5,8 +5,6 @@ first when the queue is full. With a first-in-first-out queue, every request wou
 work mostly on requests whose clients have already given up.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field

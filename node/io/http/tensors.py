@@ -3,8 +3,6 @@
 With the extension, the header `Inference-Header-Content-Length` gives the length of the JSON object. A tensor's parameter
 `binary_data_size` gives the length of its data. The data follows the object, in the order of the tensors."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final

@@ -4,8 +4,6 @@ module does no I/O.
 It rejects requests that a gateway in front of the node could parse differently, because attackers use such requests to get past
 the gateway's checks (request smuggling). HTTP/2 and later versions are not supported."""
 
-from __future__ import annotations
-
 import json
 import re
 import zlib

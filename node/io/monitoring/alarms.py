@@ -5,8 +5,6 @@ how early each alarm was raised; `ridethrough cluster status`; and Prometheus, w
 (docs/monitoring/alerts.yml).
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

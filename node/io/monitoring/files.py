@@ -2,8 +2,6 @@
 
 `python -m node.io.monitoring FOLDER` writes both files to a folder. The shipped ones are in docs/monitoring."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Final

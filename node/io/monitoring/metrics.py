@@ -4,8 +4,6 @@ There are two kinds. Some are recorded by a method call when an event happens (`
 from the replica's status, which `update` sets whenever metrics are requested.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping

@@ -5,8 +5,6 @@ takes time that the node needs for its other clients. So it stops reading from a
 time (`Mistakes`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

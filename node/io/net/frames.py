@@ -5,8 +5,6 @@ small messages per second, system calls take longer than copying the data. `conn
 TLS (`node.io.security.tls`), and check the identity of the other side.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import ssl

@@ -5,8 +5,6 @@ take. So a lookup is not part of an attempt: it runs in its own thread, and late
 does no harm, because the other side must prove its identity with its certificate.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import os

@@ -6,8 +6,6 @@ turns small: how many bytes are decoded for all clients together, and how many b
 queue before the node stops reading from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 

@@ -6,8 +6,6 @@ Unlike the time-outs of the protocols (`consensus.patience`), that limit does no
 protocols notice a dead node by themselves, and replacing a connection that is only slow again costs several slow round trips.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Reads messages from an established connection until it ends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

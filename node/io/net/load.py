@@ -1,8 +1,6 @@
 """Measures how busy a node's main loop is, and how fast it works. Peers need both to tell a busy node from a slow one
 (`consensus.core.WeighsLoad`)."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

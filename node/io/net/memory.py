@@ -6,8 +6,6 @@ is refused. If it was for a message to a peer, the message is dropped, and the c
 connection to a peer may always queue one message, however much the clients use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The queue of outgoing messages of one connection."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from typing import Final

@@ -9,8 +9,6 @@ In a node's process, trio runs as a guest of this loop (`Reactor.host`). Tests r
 task per node runs the loop (`Reactor.drive`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

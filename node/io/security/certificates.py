@@ -12,8 +12,6 @@ Keys are EC P-256. A mutual TLS 1.3 handshake then costs less than with Ed25519,
 about twice as fast (`openssl speed ecdsap256 ed25519`).
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import secrets

@@ -15,8 +15,6 @@ machine's clock. Instead, this module checks them by these rules:
 docs/explanation/security.md explains the reasons, and what an attacker could gain.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import ssl

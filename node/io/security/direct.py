@@ -3,8 +3,6 @@
 Nearly all messages take this path. Whatever it cannot do at once is left to `node.io.security.tls.TlsStream`: waiting for a full
 socket, and explaining why a connection has ended."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable

@@ -8,8 +8,6 @@ All nodes must verify with the same library. Libraries agree on every signature 
 attacker can construct. With different libraries, nodes could disagree on whether a request is valid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How a configuration names a cluster, a node, a public key and the files for TLS. Importing this loads no cryptography."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

@@ -11,8 +11,6 @@ that matches the certificate.
 Callers that may run at the same time lock the authority's folder (`durable_file.exclusive`) before they read the revocations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -8,8 +8,6 @@ So a line also revokes certificates that the administrator does not know of, whi
 valid. The list is not signed, because anyone who can change it could also replace the authority's certificate in the same folder.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime

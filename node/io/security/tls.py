@@ -7,8 +7,6 @@ This module has its own TLS stream, because trio's does not send the TLS alert w
 learn the reason. Both streams are equally fast (about 190,000 messages of 256 bytes per second, with both ends in one process).
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

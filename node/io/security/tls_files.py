@@ -1,7 +1,5 @@
 """Checks the TLS files of a node or client: the authority's certificate, its own certificate, and its private key."""
 
-from __future__ import annotations
-
 import contextlib
 from datetime import UTC, datetime
 from pathlib import Path

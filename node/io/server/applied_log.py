@@ -6,8 +6,6 @@ the setting `storage.archive` is on. The record belongs to the test, not to the 
 cut does not change it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ violated. 2 if it could not start: invalid configuration or certificates, a port
 belongs to another node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import resource

@@ -1,8 +1,6 @@
 """Lets the process of a BFT node follow its core from one committee to the next: its connections, the certificates that it
 accepts, and the files beside its configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

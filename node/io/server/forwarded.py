@@ -1,8 +1,6 @@
 """Puts the requests that followers pass on (`node.replica.tunnels`) into the queue of all clients' requests. So a client
 gets the same share of a turn and of the node's memory on both ways, and the messages of the protocol go first."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -10,8 +10,6 @@ to wait for it several times would be tens of milliseconds late. That is why the
 0.5 ms. It is also why the HTTP thread has no lower priority than the main loop: it would hold the lock while it waits for a CPU.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -4,8 +4,6 @@
 No input can stop the node. It closes a connection that sends malformed data, is silent for too long, or does not read its
 replies. This does not affect other connections. The number of connections, their memory and their waiting times are limited."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final

@@ -11,8 +11,6 @@ If a job fails, the thread performs no later job, and the main loop stops before
 acknowledged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import queue

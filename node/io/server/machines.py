@@ -1,7 +1,5 @@
 """Makes the state machine of a node, and the one with which a check replays the node's log."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from hashlib import sha256

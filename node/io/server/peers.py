@@ -12,8 +12,6 @@ only become slow, the old connection answers first, and no message is lost. The 
 If a node was delayed itself, it does not blame its peers for the silence. It gives them the time of two more pings.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Collection, Iterable, Iterator

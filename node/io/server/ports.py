@@ -2,8 +2,6 @@
 
 The file descriptors of the process are divided, so that clients cannot use up those that its disk and its peers need."""
 
-from __future__ import annotations
-
 import errno
 import resource
 import socket

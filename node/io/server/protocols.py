@@ -1,7 +1,5 @@
 """Creates the core of the consensus protocol that a node's configuration names, and builds finality proofs from it."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

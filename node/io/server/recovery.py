@@ -1,7 +1,5 @@
 """Creates a node's replica from its configuration and the journal and snapshots on its disk."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

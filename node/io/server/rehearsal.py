@@ -7,8 +7,6 @@ The installer runs this with the user and the restrictions of the service, befor
 node will give up.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -23,8 +23,6 @@ each kind of work before it begins:
   20 µs, so with a higher limit, a node that catches up would be silent for long enough to lose its connections.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import random

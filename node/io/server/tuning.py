@@ -1,8 +1,6 @@
 """Adapts the kernel's scheduler and the C library's memory allocator to the work of a node. This only affects speed, so a
 node also runs on systems that refuse it."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform

@@ -1,8 +1,6 @@
 """The background tasks of a node, which watch its certificates, its power supply, its load, the members of its cluster, and
 whether it is one of them."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,8 +1,6 @@
 """What an overloaded node may answer instead of a ranking: popular items, without those that are hidden or deleted, and without
 those that the user dislikes. Nothing here is part of the replicated state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

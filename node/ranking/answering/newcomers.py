@@ -6,8 +6,6 @@ means that they exist and are not hidden. A query can also demand that they have
 only the site gives titles. Nothing here is part of the replicated state, but the draws depend only on that state and on the
 query."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import shake_128

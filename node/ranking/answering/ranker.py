@@ -1,7 +1,5 @@
 """Answers the queries RANK and SIMILAR (`node.ranking.queries`) from the state of any model."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice, repeat
 from math import isqrt

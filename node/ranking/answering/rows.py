@@ -1,7 +1,5 @@
 """Encodes and decodes rows of the model's tables, as in the answer to a ROWS query (`node.ranking.queries`)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

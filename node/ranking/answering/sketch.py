@@ -4,8 +4,6 @@ It is no part of the state: a node makes it when it is first asked, and from the
 only which items get an exact score, so the answers are the same without it. `node.ranking.arithmetic.sketch_loops` has the
 arithmetic."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import numpy as np

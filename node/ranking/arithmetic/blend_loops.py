@@ -20,8 +20,6 @@ says up to which epoch each row has been halved. A writer catches up first, and 
 
 The constants here are part of the meaning of old logs. Those of learning must never change."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import numpy as np

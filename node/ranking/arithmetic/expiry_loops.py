@@ -10,8 +10,6 @@ an index, which follows from the state and is no part of it:
 
 The constants here are part of the meaning of old logs, and must never change."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Array layouts and constants that the model's compiled loops (`loops.py`) share with their callers."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import numpy as np

@@ -17,8 +17,6 @@ functions give the same results.
 
 The loops must not allocate memory or raise exceptions, because their machine code runs without numba."""
 
-from __future__ import annotations
-
 from math import isqrt
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Each function is a plain loop over the factors. With the default of 16 factors, the compiler's checks before such a loop take
 longer than its arithmetic, so that width also has a form in vector instructions. Both give the same bits."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import numpy as np

@@ -15,8 +15,6 @@ So `q . d` fits into 16 bits, of which a vector instruction multiplies many at o
 Nothing overflows: s <= 2**18, and sum(|c|) < 2**35.1 for the widest model. The bracket is below 2**42.6, because t * 258 and
 t * 129 are at most 4/3 and 2/3 of that sum, plus 258."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import numpy as np

@@ -3,8 +3,6 @@
 
 A table may have any columns, so these loops reach them by address."""
 
-from __future__ import annotations
-
 import ctypes
 from collections.abc import Callable
 from typing import Any, Final

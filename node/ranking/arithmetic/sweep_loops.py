@@ -1,7 +1,5 @@
 """The compiled loops of `node.ranking.removal.sweep` and `node.ranking.model.deletions`. The rules of `loops.py` apply."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import numpy as np

@@ -1,13 +1,11 @@
 """The model's loops as functions that Python can call. `load`, or the first use of one, loads its group (`compiler.py`)."""
 
-from __future__ import annotations
-
+import sys
+from annotationlib import Format, get_annotations
 from typing import TYPE_CHECKING
 
 from node.ranking.compiling.groups import Group, group_of
-
-if TYPE_CHECKING:
-    from node.ranking.compiling.object_code import Loop
+lazy from node.ranking.compiling.object_code import Loop
 
 initialise: Loop
 observe: Loop
@@ -49,7 +47,7 @@ def load(group: Group = Group.BASIC) -> None:
 if not TYPE_CHECKING:  # or type checkers would accept any name
 
     def __getattr__(name: str) -> Loop:
-        if name not in __annotations__:
+        if name not in get_annotations(sys.modules[__name__], format=Format.STRING):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         load(group_of(name))
         return globals()[name]

@@ -5,8 +5,6 @@ Usually the result is object code (`object_code.py`), which a starting node load
 processor time. That matters when all nodes on a machine start at the same time after a power failure, while clients wait. With a
 numba or numpy whose internals differ from the known ones, `public_numba.py` takes over."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import importlib.metadata

@@ -1,7 +1,5 @@
 """The loops are compiled in groups, so that the first start on a machine waits only for those that it needs."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

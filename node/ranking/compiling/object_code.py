@@ -4,8 +4,6 @@ An array is passed to such code as the address of its numpy object, from which t
 they have. So this way depends on internals of numba and numpy, which any release of theirs may change. `make` checks each of
 its assumptions. If one fails, `compiler.py` takes the way of `public_numba.py`."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

@@ -3,8 +3,6 @@
 It is made for a level of x86-64, not for one processor. On any other processor, and if the sources have changed, there is no file
 that fits, and the loops are compiled as usual."""
 
-from __future__ import annotations
-
 import hashlib
 import platform
 import sys

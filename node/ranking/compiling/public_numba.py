@@ -4,8 +4,6 @@
 numba can keep compiled functions in files, but it does not sync them, and has no checksums. After a power failure they could be
 anything. So it only ever sees a temporary folder, whose contents are kept in a file of `node.cache`."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import tempfile

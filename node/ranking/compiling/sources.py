@@ -1,7 +1,5 @@
 """The source files on which the model's machine code depends."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib.util
 from typing import Any, Final

@@ -5,8 +5,6 @@ itself, and again in each of its callers. That takes longer than the one optimis
 
 The workers only save time. If one fails, the caller compiles the loops itself, and so learns what is wrong."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -1,8 +1,6 @@
 """Lets users and items into the ranking model and out of it, within its limits. A full model refuses a command, or with the
 setting `expire` makes room for it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final

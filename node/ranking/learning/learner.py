@@ -1,7 +1,5 @@
 """Passes interactions to the compiled loop of the state's model."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -1,8 +1,6 @@
 """Finds runs of short OBSERVE commands, whose interactions can be admitted together. Creating the rows for one new id takes
 nearly as long as for a hundred, and a client that reports each click by itself sends one interaction in a command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final

@@ -2,8 +2,6 @@
 
 This is a node's own observation, for an alarm. It is no part of the replicated state, and begins anew with each process."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Sequence
 from typing import Final

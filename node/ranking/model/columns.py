@@ -1,7 +1,5 @@
 """The tables of the ranking machine's state, and their columns."""
 
-from __future__ import annotations
-
 from dataclasses import KW_ONLY, dataclass
 from math import prod
 from typing import Final

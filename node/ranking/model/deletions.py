@@ -3,8 +3,6 @@
 A small site deletes far more items than it ever has at one time, so an id takes only 8 bytes here: a hash of it, its *key*. The
 keys are in a ring of segments. A segment is sorted when it is full, so no further index is needed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final

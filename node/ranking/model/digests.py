@@ -17,8 +17,6 @@ Model 1 hashes blocks of 64 rows without groups, and puts no NUL between a block
 states can therefore have the same digest. This flaw has to stay, because nodes of different releases would otherwise quarantine
 each other."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass
 from hashlib import sha256

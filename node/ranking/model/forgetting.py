@@ -10,8 +10,6 @@ periods. The median would give way to a long season of sales, and what is forgot
 A state or a version that has never had the setting lacks its values. The constants here are part of the meaning of old logs, and
 must never change."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import numpy as np

@@ -3,8 +3,6 @@
 The counts are part of a published version. A reset undoes what the model has learned from later rows, so it also sets the counts
 back, and these rows can be imported again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from hashlib import sha256
 from typing import Final

@@ -3,8 +3,6 @@ is stored.
 
 A reader needs the *epoch* up to which amounts are faded, and a *scale* in Q16 by which they are then multiplied."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import numpy as np

@@ -6,8 +6,6 @@ loads fall at a *pace* that follows the busiest users of the latest interactions
 
 The constants here are part of the meaning of old logs, and must never change."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import numpy as np

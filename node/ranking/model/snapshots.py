@@ -27,8 +27,6 @@ and its settings must equal the machine's. Each later format adds to the one bef
   them.
 - Format 7 adds the keys of `extra` that limit the drift (`node.ranking.model.forgetting`)."""
 
-from __future__ import annotations
-
 import reprlib
 from bisect import bisect_right
 from collections.abc import Sequence

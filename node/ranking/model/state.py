@@ -6,8 +6,6 @@ replica. With the rules 3, they are used again (`node.ranking.removal.turnover`)
 
 A row must be *touched* before it is changed (`node.ranking.tables.store`)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final

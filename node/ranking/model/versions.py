@@ -1,7 +1,5 @@
 """The versions of the ranking model: the live one, and published copies of it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

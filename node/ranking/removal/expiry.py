@@ -2,8 +2,6 @@
 
 The constants here are part of the meaning of old logs, and must never change."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -1,8 +1,6 @@
 """Notes when the users or the items of a state are used, and finds those that are the next to expire. Needs the rules 3.
 `node.ranking.arithmetic.expiry_loops` defines the order in which they expire."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import numpy as np

@@ -10,8 +10,6 @@ RESET during a sweep copies swept rows onto swept rows.
 When the steps happen, and how far they go, decides which slots new items get. So the constants here are part of the meaning of
 old logs, and must never change."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import numpy as np

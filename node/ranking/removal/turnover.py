@@ -6,8 +6,6 @@ A new id gets the first free row. The row of a user is free as soon as the user 
 Published versions share the slots of the live one, and must not take a new id for the former owner of its row. So each id gets a
 serial number, its *birth*, and each version knows the latest birth that it has."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """The latest rows of a table that were touched, for a reader that keeps something in step with the table."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from node.ranking.arithmetic.layout import CHANGE_LOG, CHANGE_LOG_ROWS, LOGGED, Int32s, Int64s

@@ -1,7 +1,5 @@
 """Finds the free rows of a table."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import numpy as np

@@ -1,8 +1,6 @@
 """Lists of texts and of ids that are part of the state, but of no table. A change hashes one block of rows, so that a digest only
 has to combine the hashes of the blocks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final

@@ -1,8 +1,6 @@
 """The ids of a table's rows, and texts such as titles, without a Python object for each row. A dictionary of a million ids takes
 100 MB, and stops the node for 50 ms when it grows."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, Self

@@ -12,8 +12,6 @@ Some of the model's steps still take longer the more items there are: a ranking 
 the first update after a reset, a publish or reset that cuts such a chain, freeing a version, and the switch to a later model,
 to later rules or to `expire`."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import sys

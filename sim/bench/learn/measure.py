@@ -7,8 +7,6 @@ A large model takes so long to write that a busy node is writing a snapshot for 
 is not. So the warm-up and each span end when every node has just finished a snapshot, and a span covers whole periods between
 snapshots. All spans use one cluster, because such a warm-up takes longer than a span."""
 
-from __future__ import annotations
-
 import gc
 import os
 import time

@@ -1,7 +1,5 @@
 """The figures of `bench learn`, and their table, plot and section of a page."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

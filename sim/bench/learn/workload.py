@@ -1,7 +1,5 @@
 """The interactions with which the model is trained, and those that the cluster learns while it is measured."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice

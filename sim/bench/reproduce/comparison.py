@@ -1,7 +1,5 @@
 """A result of this project beside the published one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import inf
 from typing import Any

@@ -6,8 +6,6 @@ Five servers have logs of different length, so some cannot win. The leader sends
 crashes at a random moment before the next one.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """How long a message takes between regions: computed from the lengths of cable routes, or read from a file of measurements."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import product

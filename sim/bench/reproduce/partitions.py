@@ -8,8 +8,6 @@ constrained election  the leader is cut off, the others reach only the hub, and 
 chain                 of three servers, the leader and one follower lose their link. The hub reaches both.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The cores ask for pre-votes before a candidacy, and a candidate that is refused a vote tries again sooner. The paper has neither.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

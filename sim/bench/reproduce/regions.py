@@ -10,8 +10,6 @@ next leader collects this project's Jolteon, but each vote reaches only the lead
 votes to all         this project's Jolteon as it is: members see a quorum of votes one message earlier
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 python -m sim.bench.serve.baseline SCORING ITEMS PORT SNAPSHOT
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,8 +1,6 @@
 """A load generator for HTTP/1.1 on loopback. It sends prepared bytes, and reads only the length of a response and a mark in it,
 because a general client needs more CPU time than the servers."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

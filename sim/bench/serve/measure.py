@@ -2,8 +2,6 @@
 
 The nodes are no `LocalCluster`, whose relay would take as long for each request as a node does."""
 
-from __future__ import annotations
-
 import gc
 import importlib.util
 import json

@@ -1,7 +1,5 @@
 """The figures of `bench serve`, and their tables, plot and section of a page."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

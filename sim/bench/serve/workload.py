@@ -1,7 +1,5 @@
 """The model that all servers rank with, and the requests that they get."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any, Final

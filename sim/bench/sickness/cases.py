@@ -1,7 +1,5 @@
 """The sicknesses, and the scenario of each for a system and a size of domain."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

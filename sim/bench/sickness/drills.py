@@ -1,7 +1,5 @@
 """Runs a case as a drill that only measures: it ends with its fault, and gets no verdict."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Compares the writes during a sickness with the target, which follows from the writes beside a dead domain."""
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Measures the cases, and sums their runs up in one table."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

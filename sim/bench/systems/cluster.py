@@ -4,8 +4,6 @@ An update is a `put` to the key-value store, acknowledged separately and applied
 one session. With the BFT protocol it signs its updates, many under one signature when many are waiting.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

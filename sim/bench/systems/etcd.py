@@ -1,7 +1,5 @@
 """etcd as a competitor, with its default settings, except for room for more data and for larger transactions."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

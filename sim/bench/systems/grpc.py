@@ -6,8 +6,6 @@ machine: it turns requests into bytes, and received bytes into finished calls. F
 over HTTP/2, and Protocol Buffers (https://protobuf.dev/programming-guides/encoding/) as far as the benchmark of etcd needs them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

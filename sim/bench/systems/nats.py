@@ -7,8 +7,6 @@ a future for each publication.
 A batch is one message with several values. The server then syncs once for all of them, but cannot address them one by one.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ The client connects to the leader only, so that no request is forwarded. If the 
 nodes instead. Neither clients nor nodes use TLS, which is to the competitor's advantage.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -10,8 +10,6 @@ The library sends many log entries in one message, but each call is an entry of 
 Run as a module, this file is one node: `python -m sim.bench.systems.pysyncobj SOCKET JOURNAL OWN_ADDRESS OTHER_ADDRESS...`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

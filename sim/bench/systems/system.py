@@ -1,8 +1,6 @@
 """What a benchmark asks of a cluster (`RunningCluster`), and what all clusters use: their processes, the keys of the loads, a
 meter of CPU time, and a timer that is exact to some microseconds. Linux only."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

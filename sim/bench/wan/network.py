@@ -1,7 +1,5 @@
 """Decides how long each message between two regions takes."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Runs the simulations of one repetition, and turns all runs into figures with confidence intervals, a table and a plot."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -8,8 +8,6 @@ update, and the client waits for r + 1 replies, of which one is from an honest m
 Only messages and writes to disk take time. Processors and bandwidth are unlimited.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from typing import Any, Final

@@ -14,8 +14,6 @@ majority of the cluster's nodes have in their folders.
 If a BFT cluster has changed its committee, all nodes must also agree on where and how each epoch has ended.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from array import array

@@ -4,8 +4,6 @@ go on.
 
 To be independent of the code under test, this module decodes the records itself."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 

@@ -5,8 +5,6 @@ To be independent of the code under test, this module decodes blocks itself, and
 authors follow its schedule.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -15,8 +15,6 @@ A handover ends the chain of one committee. The log goes on with the next commit
 are passed on as `EPOCH_END` records, so that the audit can compare those of different nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

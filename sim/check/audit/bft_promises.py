@@ -16,8 +16,6 @@ epochs in which it is a member, and never in one whose handover it has recorded.
 To be independent of the code under test, this module decodes the records and rebuilds the signed bytes itself.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,8 +1,6 @@
 """Reads the data folder of a stopped node without changing it. The newest segment of its journal is live; older ones may be kept
 as archives."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Chooses how the log in a node's data folder is read. That depends on the protocol: each has its own journal records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from hashlib import sha256

@@ -7,8 +7,6 @@ Clojure prints much that it cannot read again, such as Java objects and keywords
 marks match, such text becomes an `Unreadable`, which is an error only in a field that the check needs.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterable, Iterator

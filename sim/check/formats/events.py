@@ -1,7 +1,5 @@
 """Converts events (invocations and completions of client operations) to operations for the general checker."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field, replace

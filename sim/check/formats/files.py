@@ -1,7 +1,5 @@
 """The bytes of a history: from a file, standard input, an archive, or the folder of a test; packed or not."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path, PurePosixPath

@@ -1,7 +1,5 @@
 """Reads the events that Jepsen writes as `PROCESS :TYPE :FUNCTION VALUE`: in jepsen.log, on the console, and in history.txt."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Container, Hashable, Iterator

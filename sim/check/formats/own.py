@@ -1,7 +1,5 @@
 """Converts this project's own histories (`sim.check.history`) of the key-value machine for the general checker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

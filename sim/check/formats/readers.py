@@ -1,7 +1,5 @@
 """Reads history files: Jepsen logs, the EDN histories of Knossos and Porcupine, JSON lines, and this project's own format."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

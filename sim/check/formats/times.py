@@ -1,7 +1,5 @@
 """The times that a history states. The order of its lines is the order of events; the times are a second opinion."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Hashable, Sequence
 from datetime import UTC, datetime

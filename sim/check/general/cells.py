@@ -2,8 +2,6 @@
 drops irrelevant operations. A *mismatch* is a compare-and-set that failed, because the cell did not contain the expected
 value."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass

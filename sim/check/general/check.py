@@ -1,8 +1,6 @@
 """Entry points of the general checker. They take a history and return a verdict with its proof. A cell is one register, or one
 key of a store."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Hashable, Sequence
 from typing import Any, Final

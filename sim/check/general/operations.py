@@ -4,8 +4,6 @@ A *cell* is one register or one key. It contains one value, initially `None`. Li
 1990, theorem 1): a history is linearizable if and only if each cell's part of it is. So each cell is checked separately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field, fields
 from enum import Enum

@@ -8,8 +8,6 @@ An operation is identified by its index in `ops`, here called its number. A *pos
 all invocations and returns of the cell, ordered by time.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Any

@@ -33,8 +33,6 @@ is linearizable. If it fails and no configuration was cut off, the history is no
 raised.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field

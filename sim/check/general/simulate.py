@@ -1,8 +1,6 @@
 """Generates linearizable histories, and corrupted copies of them, to test and benchmark the checkers. Simulated clients use
 registers or the keys of a store. Each register or key is a *cell*."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import KW_ONLY, dataclass, replace

@@ -15,8 +15,6 @@ Both decide in O(n log n) whether a history is linearizable. If it is not, a bis
 which takes log n times as long. Bisection is possible because every prefix of a linearizable history is linearizable.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

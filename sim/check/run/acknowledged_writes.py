@@ -9,8 +9,6 @@ The entries are read from the nodes' disks and applied one by one to a fresh sta
 - No command takes effect twice, and no refused command takes effect at all.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 from collections.abc import Iterable, Iterator, Sequence

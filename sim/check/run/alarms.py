@@ -1,8 +1,6 @@
 """Compares the alarms that nodes raised during a run with its disturbances (power cuts and faults). Finds disturbances without an
 alarm, false alarms, and how long before the first affected user the first alarm was raised."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final

@@ -1,8 +1,6 @@
 """Runs all checks of a run (`check_everything`), and combines their results into its verdict (`assemble`). A drill does this at
 its end. The checks can be repeated later from the run's folder."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Measures and checks, from the client history alone, how well a cluster served during a run: for how long power cuts and faults
 stopped writes, and how many rank requests failed."""
 
-from __future__ import annotations
-
 import math
 import sys
 from bisect import bisect_left, bisect_right

@@ -5,8 +5,6 @@ An answer from a node's model states the index of the last log entry that its st
 module checks the age against the acknowledged writes, and the tier against the age.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks the journals that a drill has damaged. The other checks leave them out, because they take corruption for an error."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Decides whether a run has passed, has failed or is void. `decide` does that for drills of our own nodes and of other programs,
 and, from their stored verdicts, for grids and campaigns. It reads the catalogue and the codes of reasons, but no sentence."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 

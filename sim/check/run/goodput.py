@@ -1,8 +1,6 @@
 """Computes the goodput of a run, which is the share of rank requests that were answered in time. Also
 computes how long a cluster took to recover."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import groupby

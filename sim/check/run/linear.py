@@ -8,8 +8,6 @@ So two checks suffice. This module checks that the order agrees with real time (
 `sim.check.run.acknowledged_writes` checks that a replay in this order gives the same results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from operator import attrgetter

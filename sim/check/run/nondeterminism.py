@@ -1,7 +1,5 @@
 """Explains why replicas of a user's `StateMachine` differ, although they have applied the same log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks that writes go on during faults, and resume after them. `sim.drill.quorum` says when that is demanded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Lets `sim.check.run.acknowledged_writes` replay a log with the code that nodes use to apply it."""
 
-from __future__ import annotations
-
 from consensus.core import entry_payload, entry_position
 from consensus.hashing import has_commands
 from node.limits import DEFAULT, Limits

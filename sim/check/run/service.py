@@ -5,8 +5,6 @@ the next one is sent, and that time counts as served if the request succeeded in
 operation after the other is not served at all while it waits for a late one.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -5,8 +5,6 @@ real time fails because of certain *delays*, such as a gap between two acknowled
 them, the check has neither passed nor failed, and the run is void. `Stalls.explain` has the rule.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from itertools import pairwise

@@ -1,8 +1,6 @@
 """Checks that a hostile client does not slow down other clients much more than a harmless program that uses as much CPU
 time. The harmless program is needed for comparison, because all nodes run on one machine."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The command `ridethrough bench apply`."""
 
-from __future__ import annotations
-
 import json
 
 import click

@@ -1,7 +1,5 @@
 """The command `ridethrough bench check`."""
 
-from __future__ import annotations
-
 import json
 import sys
 

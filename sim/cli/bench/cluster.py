@@ -1,7 +1,5 @@
 """The command `cluster` of `scripts/bench.py`: one repetition of fixed loads, with a result that has one row for each load."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

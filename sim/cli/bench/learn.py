@@ -1,7 +1,5 @@
 """`ridethrough bench learn`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Sequence

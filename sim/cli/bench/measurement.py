@@ -1,7 +1,5 @@
 """What the commands that measure clusters have in common: options, running the measurement, and output."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Sequence

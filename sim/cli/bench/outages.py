@@ -1,7 +1,5 @@
 """The commands `failover`, `timeouts`, `soak`, `recovery` and `staleness` of `ridethrough bench`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import asdict

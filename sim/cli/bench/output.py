@@ -1,7 +1,5 @@
 """Functions with which all commands of `ridethrough bench` print tables and errors."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path

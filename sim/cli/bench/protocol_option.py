@@ -1,7 +1,5 @@
 """The option `--protocol` of the benchmarks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

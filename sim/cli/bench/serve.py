@@ -1,7 +1,5 @@
 """`ridethrough bench serve`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """`ridethrough bench sickness`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

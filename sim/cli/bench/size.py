@@ -1,7 +1,5 @@
 """The command `size` of `ridethrough bench`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import asdict

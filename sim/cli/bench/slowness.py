@@ -1,7 +1,5 @@
 """`ridethrough bench slowness`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator, Sequence

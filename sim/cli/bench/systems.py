@@ -1,7 +1,5 @@
 """`ridethrough bench systems`."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """The commands `throughput`, `payload`, `scale`, `targets` and `compare` of `ridethrough bench`."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Sequence

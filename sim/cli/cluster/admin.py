@@ -1,7 +1,5 @@
 """Commands that work on the files of a cluster, and need no running node: `deploy`, `certificates`, `backup`, `recover`."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from pathlib import Path

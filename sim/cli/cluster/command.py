@@ -1,7 +1,5 @@
 """`ridethrough cluster`: the list of its commands."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

@@ -1,7 +1,5 @@
 """The commands `dashboard` and `top`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shlex

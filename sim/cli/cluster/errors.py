@@ -1,7 +1,5 @@
 """How `ridethrough cluster` and `ridethrough model` end after an error."""
 
-from __future__ import annotations
-
 import sys
 from typing import NoReturn
 

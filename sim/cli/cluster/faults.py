@@ -1,7 +1,5 @@
 """Commands that cause and end faults: power cuts, and crashes of single nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

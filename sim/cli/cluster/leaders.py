@@ -1,7 +1,5 @@
 """The commands `move-leader` and `switch-leaders`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

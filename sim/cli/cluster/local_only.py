@@ -1,7 +1,5 @@
 """What to do instead of a command that needs the processes or the files of a local cluster, if the cluster is deployed."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from node.admin.deployment import files as deployment

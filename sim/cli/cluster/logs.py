@@ -1,7 +1,5 @@
 """Commands that read what the nodes have written: `logs` shows their text logs, `verify` checks their replicated logs."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

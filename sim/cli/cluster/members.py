@@ -1,7 +1,5 @@
 """Commands that change the members of a running cluster: `members`, `add`, `remove`, `replace`, `promote`."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Settings of the ranking model on the command line, as NAME=VALUE."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Final

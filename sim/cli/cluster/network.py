@@ -1,7 +1,5 @@
 """Commands that cut and restore the network of a cluster: `partition`, `heal`, `silence` and `unsilence`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Commands with which several operators prepare and change a BFT cluster: `keys`, `committee` and `consent`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

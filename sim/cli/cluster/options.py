@@ -1,7 +1,5 @@
 """What the commands of `ridethrough cluster` and `model` share: the options --folder and --json, and how they print."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

@@ -1,7 +1,5 @@
 """Commands that create, start and stop a cluster: `init`, `up`, `down`."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The command `status`, with its tables and notes."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The commands that analyse a design instead of running one drill: `map` and `placement`."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

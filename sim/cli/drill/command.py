@@ -3,8 +3,6 @@
 The exit code is 0 if every check passed, 1 if a check failed, 2 for bad input, and 3 if the run was not possible. It is 4 if the
 run is void, which means that it proves nothing, for example because a fault had no effect."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

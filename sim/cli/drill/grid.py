@@ -1,7 +1,5 @@
 """The command `grid`: many drills of one scenario, with other values of its keys."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

@@ -1,8 +1,6 @@
 """The command `ridethrough drill incidents`: runs models of real outages, each in four configurations: one power feed or separate
 feeds, with or without protections against overload. Shows the progress and prints a comparison."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import os

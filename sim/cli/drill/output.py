@@ -1,7 +1,5 @@
 """Where the commands of `ridethrough drill` print progress and errors."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from node.admin.console import Console

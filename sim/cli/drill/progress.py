@@ -1,7 +1,5 @@
 """Terminal output of a drill: its progress, and how runs differ."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final, Literal

@@ -1,7 +1,5 @@
 """The commands that read the folders of finished drills: `compare` and `export`."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import sys

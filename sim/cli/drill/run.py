@@ -1,7 +1,5 @@
 """The commands that run drills: `list`, `run` and `incidents`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """What a drill prints at its end: failures first, then the verdict and its main figures in a few lines."""
 
-from __future__ import annotations
-
 import textwrap
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """`ridethrough model`."""
 
-from __future__ import annotations
-
 import click
 
 from sim import invocation

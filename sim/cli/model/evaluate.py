@@ -1,7 +1,5 @@
 """The command `evaluate` of `ridethrough model`."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 from dataclasses import asdict, replace

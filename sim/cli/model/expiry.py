@@ -1,7 +1,5 @@
 """Tells the user of `import` or `load` that ids expire, because the model drops what it has learned about them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Warns if the rule against floods takes away many of a table's votes, because that may also hit honest users."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final

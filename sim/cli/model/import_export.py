@@ -1,7 +1,5 @@
 """The commands `import` and `export` of `ridethrough model`."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

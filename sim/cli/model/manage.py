@@ -1,7 +1,5 @@
 """Commands that change the ranking model other than by interactions: its settings, versions, items, users and factors."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Commands that use the ranking model: `rank` and `observe`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """How commands read a table of interactions: the options that `import` and `evaluate` share."""
 
-from __future__ import annotations
-
 import codecs
 import re
 import shutil

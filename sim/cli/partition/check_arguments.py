@@ -1,7 +1,5 @@
 """Checks a command line of `ridethrough partition` without running the command. Exits with 0 if the command line is valid."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Sequence

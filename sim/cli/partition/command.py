@@ -14,8 +14,6 @@ Exit codes:
   141  Standard output was closed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

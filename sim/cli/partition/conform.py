@@ -1,7 +1,5 @@
 """The command `ridethrough partition conform`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The command `ridethrough partition disk`."""
 
-from __future__ import annotations
-
 import copy
 import json
 import sys

@@ -1,7 +1,5 @@
 """The command `ridethrough partition exhaust`."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import sys

@@ -1,7 +1,5 @@
 """The command `ridethrough partition explore`."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

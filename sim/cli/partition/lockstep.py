@@ -1,8 +1,6 @@
 """The commands `ridethrough partition twins` and `ridethrough partition byzzfuzz`, which test Byzantine protocols with two
 published methods."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """The command `ridethrough partition mutants`, and the option `--mutant` of other commands."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

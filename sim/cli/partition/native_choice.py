@@ -11,8 +11,6 @@ Only `explore` with many seeds (simulated runs) or minutes compiles the modules 
 an existing build, if there is one.
 """
 
-from __future__ import annotations
-
 import itertools
 import signal
 import subprocess

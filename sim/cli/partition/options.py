@@ -1,7 +1,5 @@
 """Command-line options shared by all commands that simulate runs, and the `Request` that they produce."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final

@@ -1,8 +1,6 @@
 """What the commands of `ridethrough partition` print: errors, and the options, progress and results of a campaign. With --json,
 standard output carries only one JSON object."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,8 +1,6 @@
 """The commands `ridethrough partition replay`, `shrink` and `debug`. Each runs one plan, which is drawn from a seed or read from
 a file."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -4,8 +4,6 @@ tests.
 Twenty random mutants are a sample. A sweep shows whether any other sample could have a survivor.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

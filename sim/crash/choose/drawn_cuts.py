@@ -1,7 +1,5 @@
 """The cuts of a recording of format 1 or 2. They are drawn at random, and each number must keep the cut that it has had."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

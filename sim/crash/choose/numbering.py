@@ -1,7 +1,5 @@
 """Which cuts of a recorded run a test makes, and their numbers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import islice

@@ -6,8 +6,6 @@ tried as early as one that occurs a hundred times, and the other ninety-nine wai
 
 The number of a cut is its place in this order. Recordings outlive releases, so a change here needs a new recording format."""
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict

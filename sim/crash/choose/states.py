@@ -7,8 +7,6 @@ trees, are not singled out, because a commit counts either as a whole or not at 
 
 Each state is judged at the last moment at which a cut can leave it, because most has been acknowledged then."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum

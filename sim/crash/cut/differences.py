@@ -2,8 +2,6 @@
 
 Only changes that were not synced can be missing, so only they are looked for."""
 
-from __future__ import annotations
-
 import os
 from bisect import bisect_right
 from collections import Counter

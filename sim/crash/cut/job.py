@@ -1,7 +1,5 @@
 """The job of trying cuts of a recording."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator, Sequence

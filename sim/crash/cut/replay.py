@@ -1,7 +1,5 @@
 """Builds and mounts the disks that the cuts of a recording leave. It runs in a worker."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

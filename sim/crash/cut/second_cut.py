@@ -3,8 +3,6 @@
 The recovery is recorded like a run, and a few moments of it are tried. No two recoveries write quite the same, so the log of one
 that has led to a failure joins the recording, and is used when that cut is repeated."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterator

@@ -2,8 +2,6 @@
 
 If a cut of that *trial* fails, its cause may show that a further sync is needed, or an earlier one, and the next trial has it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final

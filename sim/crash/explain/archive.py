@@ -1,8 +1,6 @@
 """An archive for a program's maintainer: the damaged folder, the explanation, and a script that shows the failure without root
 and without Ridethrough."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

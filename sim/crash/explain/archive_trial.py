@@ -3,8 +3,6 @@
 The recipient has an operating system and the interpreters, but none of the user's files, virtual environments or variables. If
 the script does not work there, the trial gives these back step by step."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

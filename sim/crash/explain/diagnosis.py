@@ -1,7 +1,5 @@
 """Says which step of the program has depended on the change that a cut has lost. Whether a sync helps is left to `advice.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 

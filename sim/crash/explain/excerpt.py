@@ -1,7 +1,5 @@
 """The part of a trace that an archive shows: the calls and acknowledgements around the cause, and around the cut."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 A failed cut has many differences, and most of them are harmless. So its disk is built again, one kind of difference is repaired,
 and the check runs once more. A cause is a smallest repair after which the check passes."""
 
-from __future__ import annotations
-
 import math
 import time
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """Takes differences back: makes some names of a damaged folder hold what the program saw under them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -3,8 +3,6 @@
 `tarfile` reads sparse files but cannot write them, so they are written here, in GNU tar's format 1.0. A gzip file may consist of
 several streams, and the README has the first one to itself."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import io

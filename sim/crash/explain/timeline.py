@@ -1,7 +1,5 @@
 """Tells what happened around a cut: the program's calls, the disk's writes and flushes, and acknowledgements."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Makes the syncs that a program may lack, while it is stopped, and notes where in its source they belong."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Finds out what a trace has missed, by comparing the folder after the run with what the trace predicts."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

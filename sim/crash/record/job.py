@@ -1,7 +1,5 @@
 """The job of recording a run."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ with them and one without.
 
 A child process does this work, because to wait for the disk in the worker would delay the noting of acknowledgements."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

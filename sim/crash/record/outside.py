@@ -1,7 +1,5 @@
 """Notes the files that a program changes outside the test's disk. No cut can damage them, so a pass must name them."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

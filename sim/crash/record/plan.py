@@ -3,8 +3,6 @@
 A write-back that comes too early saves the data, and so hides a missing sync. The plan counts calls and not seconds, so it does
 not matter how long the program takes."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence

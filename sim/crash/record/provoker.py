@@ -6,8 +6,6 @@ committed at once. Data is written back as late as possible and the newest first
 written back at random times. The kernel does all the work itself, so every state that comes of it is one that it can also produce
 without help."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import math

@@ -3,8 +3,6 @@
 `strace` could list these calls, but the crash test must also act while the program is stopped: it reads the position of the
 disk's log and the data that was written, and it provokes the kernel at exactly that point."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -3,8 +3,6 @@
 A `descriptor` is a link in /proc that leads to an open file, and a `path` is a real path. Calls that neither change what a file
 holds nor promise that it is durable, such as `FIDEDUPERANGE` and `sync_file_range`, are left out."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import socket

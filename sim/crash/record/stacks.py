@@ -2,8 +2,6 @@
 
 Two optional tools do the work: py-spy reads the stack of Python, and elfutils that of a program with debug information."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

@@ -1,7 +1,5 @@
 """Reads the memory, paths, descriptors and mappings of a stopped thread from /proc. All functions may raise OSError."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

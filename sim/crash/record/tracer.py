@@ -1,7 +1,5 @@
 """Turns the system calls of a stopped program into a `Trace`."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

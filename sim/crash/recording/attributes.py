@@ -1,7 +1,5 @@
 """What a program can set on a file besides its content. All functions that take a path may raise OSError."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

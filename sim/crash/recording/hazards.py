@@ -3,8 +3,6 @@
 A power cut can keep such a step and lose that change. Many hazards are harmless, because the step does not depend on the change,
 and only a cut can tell. A hazard that recurs in each round of a loop has the same *place* each time, also in another run."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

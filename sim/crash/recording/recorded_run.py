@@ -1,7 +1,5 @@
 """A recorded run, and the folder that keeps it."""
 
-from __future__ import annotations
-
 import json
 import mmap
 import shutil

@@ -1,7 +1,5 @@
 """What a program did to its files during a recorded run."""
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """The data folder as the program saw it at a moment of its run, and which of its changes were not synced yet."""
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator

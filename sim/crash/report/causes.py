@@ -1,7 +1,5 @@
 """Groups the failed cuts of a crash test by their causes, and gives each cause its share of the advice."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final

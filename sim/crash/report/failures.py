@@ -1,7 +1,5 @@
 """Describes the failed cuts of a crash test, and saves the disks of some."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import cache

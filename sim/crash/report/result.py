@@ -1,7 +1,5 @@
 """The result of a crash test, and its report."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections import Counter

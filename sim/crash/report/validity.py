@@ -1,7 +1,5 @@
 """What the cuts of a run can prove. A test passes only if a cut could have done harm, and the check would have seen it."""
 
-from __future__ import annotations
-
 import posixpath
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """From the outcomes of the cuts to the verdict of a crash test."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

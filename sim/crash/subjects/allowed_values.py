@@ -1,7 +1,5 @@
 """What a key may hold after a cut."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final

@@ -3,8 +3,6 @@
 The large values fill logs, so that the program rotates them. They replace each other, so that it has something to compact, and
 so that little must be read after each cut."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 It reads the sources, so it can miss a file. The trial of the archive finds that out. Only code is followed, because a data file
 that a script mentions may be private."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """A program in any language: one shell command writes and prints what it acknowledges, and another judges the folder."""
 
-from __future__ import annotations
-
 import copy
 import os
 import re

@@ -1,7 +1,5 @@
 """What the crash test asks of the thing that it tests."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

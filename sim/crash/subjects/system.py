@@ -1,7 +1,5 @@
 """One node of a `System` under the crash test: its load, the controls of the set-up, and the steps after a cut."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import inspect

@@ -2,8 +2,6 @@
 
 It runs in a child process, because it may hang, or keep files of the disk open."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

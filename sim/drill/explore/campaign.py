@@ -1,7 +1,5 @@
 """Runs a drill for each seed, and makes the first failure of each kind small."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The result of a campaign of drills: what it has found, and what it has not tested."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field

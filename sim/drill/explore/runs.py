@@ -1,8 +1,6 @@
 """The runs of a campaign, and the folder that remembers them. A run that the folder has already is not made again, so a campaign
 goes on where it was interrupted, also in the middle of shrinking."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ A schedule has two episodes, with a calm between them. The cuts and faults of an
 time-outs nobody knows, a third episode takes one node away for a long time.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Makes a failing schedule smaller by running parts of it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 

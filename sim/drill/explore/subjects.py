@@ -1,7 +1,5 @@
 """What a campaign of drills tests: the cluster and the load of each seed, and the faults that are possible with them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random

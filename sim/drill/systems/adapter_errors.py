@@ -1,7 +1,5 @@
 """Counts what the methods of a system's adapter (its `System`) have raised, so that the verdict can show it."""
 
-from __future__ import annotations
-
 import sysconfig
 import threading
 import traceback

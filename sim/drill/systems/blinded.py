@@ -1,7 +1,5 @@
 """Withdraws the checks that an error of the system's adapter has blinded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Calls the blocking client of a system from trio. The client may raise anything, and may hang."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """Says whether a run of another program has tested a failover."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from sim.check.catalogue import FAILED_OVER

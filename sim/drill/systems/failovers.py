@@ -1,7 +1,5 @@
 """Recognizes the failovers of another program, and plays its operator if it needs one."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Damages a file of another program, without any knowledge of its format."""
 
-from __future__ import annotations
-
 import os
 import stat
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """Checks a finished run of a system by what its clients saw, and writes the verdict. A check that cannot be made is listed."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Checks that a system still has what it acknowledged, by the last reading of its nodes (`read_back.py`)."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ overwrites keys and then leaves them alone, a reader of a few registers, and cli
 Operations are recorded as those of the key-value store (`node.kv`), so that the same tools read the history.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Asks the nodes of a system whether they serve, and who leads."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Fits a scenario to a system, or refuses it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Final

@@ -6,8 +6,6 @@ heal. So all keys are read from all nodes, round after round, and only the last 
 Two primaries cannot meet that condition, and neither can a replica that is behind.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Checks what the clients of the registers have read, and whether they read where and when a stale value could have been."""
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Collection, Container, Iterator, Sequence

@@ -1,8 +1,6 @@
 """The world of a drill whose nodes run another program. Where the machine allows it, each node has a network namespace and an
 ext4 of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -3,8 +3,6 @@
 The repair cuts the log off at its first zero. That is right only because the keys and values of the crash test have no zeros.
 A repair in Valkey itself would need a checksum for each record."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -1,8 +1,6 @@
 """Parses, completes and explains the commands of the debugger. Of the simulated run, this module only knows the names that a
 command may contain (`Names`)."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import textwrap

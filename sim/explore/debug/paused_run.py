@@ -4,8 +4,6 @@
 own. Of this thread and the debugger's, only one runs at a time.
 """
 
-from __future__ import annotations
-
 import ctypes
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Carries out the commands of the debugger on a simulated run, and decides after each event whether the run must stop."""
 
-from __future__ import annotations
-
 import itertools
 import operator
 from collections.abc import Callable, Hashable

@@ -1,7 +1,5 @@
 """What the debugger shows of a run: the state of each node, the messages in flight, and what has happened to every log entry."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

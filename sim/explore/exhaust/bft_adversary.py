@@ -11,8 +11,6 @@ a violation as soon as honest votes contradict one of two lemmas from the proof 
 - at most one block is certified in each round;
 - if a block is committed, each certified block of a later round extends it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ member would have tens of thousands of states. So the search leaves out what mak
   timeout, and its highest certificate.
 - **Statistics, caches, and how long to wait.**"""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cache

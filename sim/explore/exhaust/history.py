@@ -9,8 +9,6 @@
 To check them, the search must know which nodes have led, which entries were committed, and when reads began. This is the
 *history* of a run."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.core import NodeId

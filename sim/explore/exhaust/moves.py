@@ -10,8 +10,6 @@ available, since a message may arrive at any time. So the step can as well happe
 is not silent. If there is none, the step can be left out, because properties are violated only by steps that are not silent. The
 changed run consists of moves, and it violates the same property."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 A cluster has very many states, but each of its nodes has few. So the core of a node runs only once for each input in each state;
 after that, the search looks the result up. This makes the search about a hundred times as fast."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ A core stores times, such as deadlines. In the search, a deadline may pass at an
 behave alike, and `canonical` replaces every time in a core by NOW.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence

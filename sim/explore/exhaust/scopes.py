@@ -1,7 +1,5 @@
 """Scopes: what `ridethrough partition exhaust` can search completely. `SCOPES` has the built-in ones."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from math import inf

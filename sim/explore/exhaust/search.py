@@ -17,8 +17,6 @@ states small, and none of them misses a violation:
 For Raft, a test compares the results with those of a search without these rules. If a member is Byzantine, everything that it can
 send now is added at once. That covers all states in which it sends less, because later events never take any of it away."""
 
-from __future__ import annotations
-
 import time
 from array import array
 from collections.abc import Callable, Iterator, Mapping

@@ -8,8 +8,6 @@ All parts of a busy plan are taken from random plans, so it has only what the op
 used least so far come first. So a few dozen runs have tried every kind of fault and every kind of cluster.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -4,8 +4,6 @@ Each plan is a JSON file, as `ridethrough partition replay SEED --save FILE` wri
 hash of its content. So two folders are merged by copying the files of one into the other.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import replace

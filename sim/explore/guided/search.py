@@ -5,8 +5,6 @@ to reach a mark are kept. Later plans are either new, or changed copies of these
 often it is chosen.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -7,8 +7,6 @@ larger changes of the code they still work, but may reach less. Choose them agai
     python -m sim.explore.guided.starters
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

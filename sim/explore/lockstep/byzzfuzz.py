@@ -9,8 +9,6 @@ replaced by another valid one, or the message is dropped. With the scope `any`, 
 other nodes cannot be forged.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace

@@ -1,8 +1,6 @@
 """Runs many lockstep tests, in one or several processes, and collects the results. A lockstep test runs only the cores of BFT
 nodes, in numbered steps: first with faulty links, then with healed ones (see `lockstep.py`)."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import time

@@ -1,8 +1,6 @@
 """BFT cores (protocol state machines) for tests that choose the leader of each round (one proposal and the votes on it).
 Otherwise they are the project's normal cores."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -20,8 +20,6 @@ The rules for votes and proposals also hold for the core of a Byzantine node: it
 the core.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

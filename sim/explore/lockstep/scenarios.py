@@ -15,8 +15,6 @@ average, over all symmetries, of how many scenarios a symmetry leaves unchanged.
 computed from its number alone.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections.abc import Sequence

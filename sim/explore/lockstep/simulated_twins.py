@@ -6,8 +6,6 @@ So an *aimed* scenario changes its partitions when members sign or commit (the f
 the lower numbers, each partition lasts a fixed time (the fault `twins`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import cached_property

@@ -5,8 +5,6 @@ that sends no malformed messages. `scenarios.py` defines the scenarios. `Player`
 the results.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

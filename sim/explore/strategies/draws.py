@@ -1,8 +1,6 @@
 """Hypothesis strategies for faults, schedules (lists of faults) and plans. A plan describes one simulated run: cluster, load and
 faults."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """A Hypothesis state machine for the simulated cluster: Hypothesis chooses each step, while oracles look for violations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, ClassVar

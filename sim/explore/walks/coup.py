@@ -5,8 +5,6 @@ So a coup prepares everything first: the rival's messages are written, but held 
 microseconds to elect the rival and to commit a write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random

@@ -1,7 +1,5 @@
 """How likely each kind of trouble is in one walk."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 

@@ -1,7 +1,5 @@
 """The walks that belong to a seed. Their number follows from a budget of steps, so the seed determines what they find."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from random import Random

@@ -4,8 +4,6 @@ Nearly every mistake in such changes ends with two quorums that have no node in 
 commits nothing with them.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Removes the steps of a failing walk that its failure does not need."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 

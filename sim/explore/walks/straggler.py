@@ -4,8 +4,6 @@ A leader usually keeps some entries before its snapshot, and may send many messa
 little to reach these limits, where the code for catching up begins.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

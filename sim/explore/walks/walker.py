@@ -5,8 +5,6 @@ walk wastes no steps on a healthy cluster. It aims its faults at what a node has
 order, as if the other nodes were paused. That also makes it independent of how long the protocol's time-outs are.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -4,8 +4,6 @@ A step is a partition (written as in `sim.faults.twins`) that lasts until a memb
 last step of an attack, the links heal, and the members catch up before the next attack begins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Annotated, Any, Final

@@ -6,8 +6,6 @@ complete one side at a time. A protocol is safe only if a pivot carries enough f
 vote, its highest certificate. The attacks move the pivots at every point at which they might drop that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Final

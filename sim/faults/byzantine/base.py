@@ -6,8 +6,6 @@ only signatures of other members that it has are those from messages that it has
 on a real node, and all its random choices come from `rng`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random

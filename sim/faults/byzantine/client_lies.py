@@ -4,8 +4,6 @@ checkpoints (signed descriptions of the state), and to nodes that ask how far th
 `STRATEGIES` at the end lists all strategies against the built-in protocol by name.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from hashlib import sha256
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The committee (the nodes that vote on the log) and the keys of a simulated BFT run, and how many of its nodes may fail."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Final

@@ -1,7 +1,5 @@
 """Byzantine behaviour in a BFT cluster whose committee changes (`consensus.bft.epochs.lineage`). Only the simulator uses it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final

@@ -5,8 +5,6 @@ often: a certificate that only looks like a quorum, and a proposal whose claims 
 ByzzFuzz (Winter et al., OOPSLA 2023): a number moves by one, or a field gets the value that it had in an earlier message.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Container, Iterator
 from itertools import compress

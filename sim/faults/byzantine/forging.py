@@ -2,8 +2,6 @@
 the leader proposes one block. In an epoch, the members stay the same. `own` is what the Byzantine node can use, such as its key,
 and `known` what it has seen in messages."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

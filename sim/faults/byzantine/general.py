@@ -1,7 +1,5 @@
 """Strategies of Byzantine nodes that need no knowledge of the protocol."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from typing import Any, Final

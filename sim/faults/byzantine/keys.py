@@ -4,8 +4,6 @@ Only the `Notary` knows all secrets, and it verifies signatures for every node. 
 forge the signature of another.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Counts the lies of a Byzantine node in a file next to its configuration."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

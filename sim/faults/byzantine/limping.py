@@ -1,7 +1,5 @@
 """A Byzantine strategy that fails only partly, so as to cost the others more than a dead member would."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from consensus.bft.block import decode_block

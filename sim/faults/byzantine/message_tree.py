@@ -5,8 +5,6 @@ certificates in that way. Only two kinds of leaves can be recognized: signatures
 their format.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, cast

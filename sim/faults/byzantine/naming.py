@@ -1,7 +1,5 @@
 """Parses and checks texts such as `2:equivocate,n4:slow-leader`, which say which nodes are Byzantine and how they behave."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from consensus.core import NodeId

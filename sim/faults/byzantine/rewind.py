@@ -1,7 +1,5 @@
 """The strategy of a Byzantine node against members that have forgotten what they signed (`consensus.bft.storage.rejoining`)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from consensus.bft.messages import Batch, Certificates, CheckpointVote, Proposal, ReadReply, Timeout, Vote

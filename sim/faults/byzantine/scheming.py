@@ -1,7 +1,5 @@
 """A Byzantine strategy against the schedule of leaders."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,8 +1,6 @@
 """A Byzantine strategy that tries to make healthy members give up their turns (`consensus.bft.tuning.health`), and to stretch
 their time-outs (`consensus.bft.policy.waits`)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from consensus.bft.messages import Probe, ProbeReply

@@ -3,8 +3,6 @@
 Strategies that lie to clients or about states are in `client_lies`, which also lists all strategies by name.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, Final
 
 import msgpack

@@ -1,8 +1,6 @@
 """`Strategy`, the base class of the strategies that know the messages of the built-in BFT protocol, and what such a strategy
 remembers of them. `sim.faults.byzantine.base` says what a strategy can do."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from consensus.bft.block import Block, BlockError, batch_digest, decode_block

@@ -1,7 +1,5 @@
 """The strategy of a Byzantine node against members that catch up (`consensus.bft.storage.sources`)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from consensus.bft.block import batch_digest

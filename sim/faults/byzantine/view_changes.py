@@ -4,8 +4,6 @@ A *report* is a message that one member signs, and that contains further signatu
 certificate, or a new-view message. A *claim* is the part of a report that says which value was prepared in which round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A real file system on a disk whose writes are recorded, and whose content can be replaced between two mounts."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import mmap

@@ -1,7 +1,5 @@
 """The file systems that a recorded disk can have: how each is made, mounted and made to commit, and what it hides."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

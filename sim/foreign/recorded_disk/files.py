@@ -1,7 +1,5 @@
 """What a recording means in terms of files: which file lies where on the disk."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

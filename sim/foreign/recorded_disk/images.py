@@ -1,7 +1,5 @@
 """The images that power cuts leave of a large disk. They are sparse, so the work depends on the data and not on the size."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

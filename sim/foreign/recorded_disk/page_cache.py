@@ -1,7 +1,5 @@
 """The dirty pages of files: data that a program has written, and that the kernel has not yet sent to the disk."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import mmap

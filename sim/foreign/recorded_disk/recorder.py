@@ -11,8 +11,6 @@ If the worker is killed, the kernel unmounts ext4 and then this file. The progra
 writes while it is being unmounted. So the program is a separate process, and does not share the worker's mounts.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -2,8 +2,6 @@
 
 Nothing here touches a real disk. `recorder.py` writes the log."""
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from bisect import bisect_right

@@ -4,8 +4,6 @@ A frozen file system would outlive a killed harness, and so would the processes 
 holding back when the harness dies, and if the server dies, the kernel fails every request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

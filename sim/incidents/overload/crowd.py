@@ -6,8 +6,6 @@ network is only a fixed delay. So a run is fast, and thousands of runs can be co
 microseconds. Start with `Crowd.run`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace

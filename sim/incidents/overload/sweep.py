@@ -1,8 +1,6 @@
 """Finds the conditions under which a cluster does not recover from an outage by itself. Varies the load and the length of the
 outage, and compares the result with a simple formula. Start with `play`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final

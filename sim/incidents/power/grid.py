@@ -4,8 +4,6 @@ All times are in minutes of the real outage; a drill (a rehearsal of it) takes l
 does not step through time, so a long outage takes no more time than a short one. Start with `Grid.outages`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final

@@ -2,8 +2,6 @@
 supply are shared by several power domains (groups of nodes that are to lose power together). Looks for a better placement of the
 nodes. Start with `study`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

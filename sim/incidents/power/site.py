@@ -1,7 +1,5 @@
 """Reads the description of a site from a TOML file: its power grid and the nodes of a cluster in it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final

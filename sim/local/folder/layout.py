@@ -17,8 +17,6 @@ if it was killed, there is a `cluster.toml.next`, and the other files may not ma
 that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

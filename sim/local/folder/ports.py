@@ -1,7 +1,5 @@
 """Finds free ports on this machine."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 from collections.abc import Container, Iterable

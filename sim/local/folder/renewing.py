@@ -1,7 +1,5 @@
 """The functions of `node.admin.renewing`, for the folder of a local or a deployed cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

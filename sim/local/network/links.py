@@ -5,8 +5,6 @@
 effects are counted by label and direction (`LinkFaultCounters`), so that a report can tell whether a fault had any effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Final, Protocol

@@ -12,8 +12,6 @@ not supported, because they would need the kernel's netem. A rate limit drops th
 Needs root or `sim.foreign.isolation`, and `ip` (iproute2), `nft` (nftables) and `nsenter` (util-linux).
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -35,8 +35,6 @@ to another silent domain. Dropped bytes are counted for the fault that broke the
 several faults counts for the oldest one.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Starts the supervisor of a local cluster and sends requests to it."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import inspect

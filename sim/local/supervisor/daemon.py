@@ -8,8 +8,6 @@ The folder's supervisor.json contains the socket path and the process id. A lock
 supervisor. The kernel releases it when the process ends.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import dataclasses

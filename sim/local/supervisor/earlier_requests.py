@@ -1,8 +1,6 @@
 """Up to 0.6.0, each kind of fault had requests of its own. A supervisor of that time may still run a cluster, and a command of
 that time may ask ours, so both ends still know these requests. A new kind of fault needs nothing here."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Each kind is a function in `BEGIN`, which begins the fault and returns what ends it. It may raise ClusterError.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 A process that ends by itself is reported and not restarted: a silent restart would hide a bug.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

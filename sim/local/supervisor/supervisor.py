@@ -12,8 +12,6 @@ fsync, and cuts the power then.
 Times are microseconds of CLOCK_MONOTONIC (`sim.local.process.now_us`), so they can be compared between processes of one
 machine."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -3,8 +3,6 @@
 A Byzantine node or a protocol under test may have written any bytes. What cannot be decoded is shown as it is.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

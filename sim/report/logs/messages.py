@@ -1,7 +1,5 @@
 """Messages between nodes in words."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What a view knows of one node and its log, and which entries of all logs it shows."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final

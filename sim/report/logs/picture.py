@@ -3,8 +3,6 @@
 The drawing has its own style and a white ground, because a notebook shows it as an image, on a page of any colour.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """`ClusterView`: the nodes of a cluster and their logs. It prints as a table, and a notebook shows it as a picture."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final

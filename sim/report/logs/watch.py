@@ -1,7 +1,5 @@
 """Reads the roles and logs of the nodes from a simulated world, without changing its run."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable
 from typing import Any, Final

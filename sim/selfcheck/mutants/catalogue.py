@@ -22,8 +22,6 @@ This module imports nothing that a mutant may change. Otherwise the original mod
 it (`sim.selfcheck.mutants.import_hook`).
 """
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Compares random with guided exploration: how much CPU time does each need to catch a mutant?"""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

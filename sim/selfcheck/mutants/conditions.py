@@ -6,8 +6,6 @@ on line numbers. So after an edit of the source, most changes keep their order.
 This module imports nothing that a mutant may change (see `sim.selfcheck.mutants.catalogue`).
 """
 
-from __future__ import annotations
-
 import ast
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -29,9 +27,6 @@ _SHIFTED: Final[dict[type[ast.cmpop], tuple[str, str]]] = {
 
 _PURE: Final = frozenset({"all", "any", "isinstance", "len", "max", "min", "sum", "type"})
 """Functions that only return a value. Any other call in a condition may also change the state of a node."""
-
-_FIRST_IMPORT: Final = "from __future__ import annotations\n"
-"""Every file with functions has this line. `watched` adds another import after it."""
 
 Span = tuple[int, int]
 """Where an expression is in the text of its file: the first byte, and the byte after the last one."""
@@ -256,4 +251,4 @@ def watched(text: str, file: str, spans: Iterable[Span]) -> str:
         parts += [data[done:place], insert.encode()]
         done = place
     changed = b"".join([*parts, data[done:]]).decode()
-    return changed.replace(_FIRST_IMPORT, f"{_FIRST_IMPORT}from sim.selfcheck.mutants.conditions import note as _note\n", 1)
+    return f"from sim.selfcheck.mutants.conditions import note as _note\n{changed}"

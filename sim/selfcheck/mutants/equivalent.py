@@ -8,8 +8,6 @@ function has this condition several times: which one is meant, from 1; `after`, 
 `python -m sim.selfcheck.mutants.equivalent` prints them as tables in Markdown.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cache
 from itertools import groupby

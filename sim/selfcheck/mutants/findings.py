@@ -1,8 +1,6 @@
 """The mutation table: one `Finding` per mutant, and the results of the control, which is the unchanged source. It can be written
 as text, Markdown, JSON and rows of a file."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

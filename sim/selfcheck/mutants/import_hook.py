@@ -6,8 +6,6 @@ process without this call serves as the control. `python -m sim.selfcheck.mutant
 runs a script as a mutant.
 """
 
-from __future__ import annotations
-
 import importlib.abc
 import importlib.machinery
 import importlib.util

@@ -8,8 +8,6 @@ Unlike the mutants of the catalogue, a random mutant counts as caught by every k
 lists the other ways to catch it.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

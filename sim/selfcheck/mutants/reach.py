@@ -4,8 +4,6 @@ The changed source gets a marker before each statement that differs from the ori
 Until a marker runs, the mutant behaves like the original. Nothing else is traced, so runs are as fast as without markers.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Iterable, Iterator
@@ -33,7 +31,7 @@ def marked(file: str, original: str, changed: str) -> ast.Module:
     if file.endswith(_LOOPS):
         return after
     after.body = _marked_block(before.body, after.body)
-    # Nothing may stand before `from __future__`, so the module's own marker goes to its end.
+    # The docstring must stay first, so the module's own marker goes to its end.
     statements = [node for node in after.body if not _is_marker(node)]
     if len(statements) < len(after.body) or not any(map(_is_marker, ast.walk(after))):
         after.body = [*statements, _marker()]

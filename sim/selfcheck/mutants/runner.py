@@ -4,8 +4,6 @@ tries one way after another, and `in_parallel` does so for many mutants. Every w
 Then the control runs: the unchanged source repeats every run of any mutant, and must pass all of them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

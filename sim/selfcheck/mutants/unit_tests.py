@@ -9,8 +9,6 @@ replaced. Only what runs after that is changed: values and closures that were ma
 are.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

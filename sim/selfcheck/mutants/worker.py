@@ -8,8 +8,6 @@ It reads the order as JSON from standard input, and prints one `Row` of JSON for
 only output is `{error}`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import queue

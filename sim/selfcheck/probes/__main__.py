@@ -2,8 +2,6 @@
 
 Exit codes: 0 no problem found, 1 a problem, 2 the probe is unknown or could not run."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

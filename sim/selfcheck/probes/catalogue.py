@@ -1,7 +1,5 @@
 """All probes, by name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from node.io.schema import suggest

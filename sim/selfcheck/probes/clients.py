@@ -1,7 +1,5 @@
 """Probes of the client that users get. Campaigns have simpler clients of their own, so they cannot catch its mutants."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import trio

@@ -1,8 +1,6 @@
 """Probes: attacks over connections to a node's port. The docstring of each attack says how the nodes must behave. The attack
 returns what they did wrong, or an empty text."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Probes: attacks on a node's limited resources (time, memory, connections, disk space). The docstring of each attack says how
 the nodes must behave. The attack returns what they did wrong, or an empty text."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

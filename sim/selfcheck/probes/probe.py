@@ -1,7 +1,5 @@
 """Defines a probe, which is an attack on real nodes, and runs the cluster that it attacks."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

@@ -1,8 +1,6 @@
 """Probes: attacks with invalid TLS certificates, and from web pages. The docstring of each attack says how the nodes must behave.
 The attack returns what they did wrong, or an empty text."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final

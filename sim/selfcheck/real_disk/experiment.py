@@ -1,7 +1,5 @@
 """Records what ext4 writes while files change, cuts the power at random moments, and checks what is left."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections import Counter

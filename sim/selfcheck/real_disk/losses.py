@@ -5,8 +5,6 @@ the simulated disk in the same way. So the two can be compared: whatever happens
 simulation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass

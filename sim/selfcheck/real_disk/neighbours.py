@@ -1,7 +1,5 @@
 """Other programs that use the same file system. They influence when ext4 writes which data, and how much space is left."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

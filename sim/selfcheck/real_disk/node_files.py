@@ -1,7 +1,5 @@
 """Writes the files of a node as a replica does, and checks them after a power cut: journal entries, snapshots, new segments."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

@@ -2,8 +2,6 @@
 Byzantine, a client accepts a result only when r + 1 nodes have reported it, because one of these must be honest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, Final

@@ -3,8 +3,6 @@ disconnect, let sessions expire, and send queries of every consistency level. Th
 (`World.history`), which is checked at the end.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Two kinds of clients use it. The simulated client (`sim.virtual.clients.client`) opens it with `CONNECT`. The project's own client
 (`node.io.client`) opens it with a `Hello`, as it does on a real node."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from node.protocol import Answer, Hello, Outcome, Ping, Pong, Query, SignedSubmit, Submit

@@ -1,7 +1,5 @@
 """Connects the project's own client (`node.io.client`) to simulated nodes. A `Dialler` takes the place of its network code."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A simulated client's end of a tunnel (`node.replica.tunnels`)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from consensus import wire

@@ -4,8 +4,6 @@ Every part that draws random numbers (a link, a disk, a process, a fault) uses i
 schedule does not change what the others draw.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from random import Random

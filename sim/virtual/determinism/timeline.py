@@ -1,7 +1,5 @@
 """Virtual time in integer microseconds: the queue of events, and the clocks by which nodes read it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Runs trio programs on virtual time: whenever all tasks wait, the simulated world continues."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Awaitable, Callable, Iterator, MutableSequence

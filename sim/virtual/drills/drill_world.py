@@ -4,8 +4,6 @@ cluster. Disks, network, power and time are simulated.
 Everything except the real duration of a run depends only on the scenario and the seed.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

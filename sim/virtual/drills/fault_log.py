@@ -1,7 +1,5 @@
 """Records the faults of a drill or a script on virtual time, for reports, for oracles and for whoever watches the run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 A fault either cuts its links, or slows them down as `sim.faults.shaping` says.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass

@@ -3,8 +3,6 @@
 Each kind is a function in `BEGIN`, which begins the fault and returns what ends it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

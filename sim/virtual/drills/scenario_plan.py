@@ -1,7 +1,5 @@
 """Converts a scenario to the plan of a simulated run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any
 

@@ -14,8 +14,6 @@ With BFT, the restored member may sign twice before it notices, so it counts as 
 have certificates that are newer than the copies, so no loss is excused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Iterable
 from typing import Final
 

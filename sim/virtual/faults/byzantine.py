@@ -1,8 +1,6 @@
 """The faults that make a node Byzantine. They have no effect if the protocol would not tolerate one more Byzantine node. Nodes
 that were Byzantine earlier in the run count, too."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The kinds of faults that the simulator can carry out: those of `sim.faults.catalogue`, and those of plugins."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """Clock faults."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -4,8 +4,6 @@ steps of each change, and a Byzantine member that attacks them.
 Every roster tolerates the damage and the lies that the other faults of the plan may cause, whenever these happen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial

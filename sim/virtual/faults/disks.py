@@ -1,7 +1,5 @@
 """Faults of disks and memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

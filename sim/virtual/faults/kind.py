@@ -9,8 +9,6 @@ Parameters are plain JSON values. `draw` chooses them in advance, so that a sche
 while the fault runs, use `running.rng`, the fault's own random number generator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random

@@ -5,8 +5,6 @@ Each of the functions in `TROUBLES` starts such a fault on a node and returns it
 majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final

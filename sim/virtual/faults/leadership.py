@@ -1,7 +1,5 @@
 """The fault in which an operator moves the leadership again and again."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

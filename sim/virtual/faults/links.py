@@ -2,8 +2,6 @@
 
 A *clogged* link holds all messages back until it is released."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """Faults caused by clients: the normal ones of a run, and hostile ones."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """The fault that changes the members of a cluster again and again."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any, Final

@@ -14,8 +14,6 @@ and its log cannot change. If no evidence comes, it gets its newest disk back. T
 For `blackout`, see `sim.virtual.faults.blackout`. With `rejoin`, the node is a BFT member: see `sim.virtual.faults.rejoining`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from random import Random
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The fault that cuts the leader off from its clients, so that they write through followers."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -4,8 +4,6 @@ The power supply is a tree of *places*, such as sites and racks (`sim.virtual.po
 place loses power, so does everything below it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from random import Random

@@ -8,8 +8,6 @@ They do not wait for a Byzantine member, even where the two together exceed what
 then, and progress is only demanded after the lies have ended.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from sim.faults.catalogue import IN_PLANS

@@ -1,7 +1,5 @@
 """The second instance of a member that runs twice: a bare core, without a disk or clients of its own."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds a moment at which a Raft follower's disk can be copied or replaced, for the faults that do so."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from consensus.raft import RaftCore

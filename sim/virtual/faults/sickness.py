@@ -3,8 +3,6 @@
 Links are slowed down as in a drill (`sim.faults.shaping`), so a narrow link counts bytes, and a lost packet stalls its stream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """The fault that makes a whole cluster slow, steadily and all nodes alike: their disks, their CPUs and their links."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -5,8 +5,6 @@ votes twice, and forgets what it has promised, whatever the protocol is. The fir
 bare core that starts from a copy of the node's disk, and has no disk or clients of its own.
 """
 
-from __future__ import annotations
-
 from itertools import cycle, permutations
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A host as its parts see it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from dataclasses import replace
 from typing import Any, Final

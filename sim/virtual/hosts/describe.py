@@ -1,7 +1,5 @@
 """Says in words what a host is doing, for the report of a failure and for the debugger."""
 
-from __future__ import annotations
-
 from sim.virtual.hosts.base import BaseHost
 from sim.virtual.records.description import describe_core
 

@@ -1,7 +1,5 @@
 """Performs the disk jobs of a host, and decides how long they take."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

@@ -5,8 +5,6 @@ fault can end the process before, between and after the writes and messages of a
 Its parts are the other modules of this package.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, Final

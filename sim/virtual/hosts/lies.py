@@ -1,7 +1,5 @@
 """The simulator's side of a Byzantine node: lets a strategy change what the node sends and receives."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """Creates the replica of a host from its disk."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Final

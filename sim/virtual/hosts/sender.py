@@ -1,7 +1,5 @@
 """Sends the messages of a host, and shows them to the oracles."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

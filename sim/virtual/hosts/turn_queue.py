@@ -1,7 +1,5 @@
 """When the replica of a host gets its next turn, and with which inputs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.core import NEVER

@@ -8,8 +8,6 @@ The conditions of plans act on single messages. Drills and scripts instead slow 
 with a `Shaper`. Behind a rate limit a message arrives bit by bit, and its receiver is told so, as a real one is by its socket.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

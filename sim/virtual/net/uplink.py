@@ -1,7 +1,5 @@
 """One narrow line that all connections of a node share, as behind a modem or a backup link."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass

@@ -1,8 +1,6 @@
 """Oracles for the time from the commit of a write to its answer. A late answer breaks no rule of safety, and a client that
 repeats its request gets it in the end, so no other check notices one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 

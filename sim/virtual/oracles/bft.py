@@ -6,8 +6,6 @@ An invalid message of a Byzantine member is no violation. But its valid votes, b
 members may build on them.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any, ClassVar, Final
 

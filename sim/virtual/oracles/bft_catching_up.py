@@ -3,8 +3,6 @@
 The checks of liveness at the end of a run do not: they begin when the Byzantine members have stopped, or are not needed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 

@@ -1,7 +1,5 @@
 """The oracle that rebuilds the chain of certified and committed blocks from the messages of all BFT members."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """The oracles for a BFT log whose committee changes. The rules E1 to E7 are those of `consensus.bft.epochs.lineage`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from hashlib import sha256

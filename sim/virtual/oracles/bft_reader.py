@@ -4,8 +4,6 @@ simulated runs.
 This module knows the same wire format as the code under test, but uses none of its functions.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass

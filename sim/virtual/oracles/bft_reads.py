@@ -1,7 +1,5 @@
 """The oracle for the quorums of BFT read barriers (`consensus.bft.storage.reads`)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar
 

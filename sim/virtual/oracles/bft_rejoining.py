@@ -4,8 +4,6 @@
 really contradicts itself, and a member that rejoins too early rarely gets the chance. This oracle detects its first message.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 import msgpack

@@ -8,8 +8,6 @@ These oracles detect the first message that breaks a rule. Such a message rarely
 `sim.virtual.oracles.bft` detect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final

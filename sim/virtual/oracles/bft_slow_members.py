@@ -1,8 +1,6 @@
 """The oracle that compares the BFT members that give up their turns, and their time-outs, with what the simulator has made
 slow."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, Final
 
 from consensus.bft.messages import Probe, Proposal, Timeout

@@ -1,7 +1,5 @@
 """Oracles for every log that tolerates Byzantine members. They judge only correct members."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Any, Final
 

@@ -1,8 +1,6 @@
 """Oracle for constrained elections: only one node, the *hub*, reaches a majority, and it
 lacks the latest entries. `consensus.raft.extensions.log_lending` lets it win. Random faults rarely cause such an election."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Oracles for a crash-tolerant protocol whose records and messages we cannot read. They know it only by its contract."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass

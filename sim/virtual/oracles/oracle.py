@@ -4,8 +4,6 @@ Most oracles use only what the code under test must reveal: records sent to a di
 `Core.observe()`. They decode and judge these with their own code, because the node's code may be wrong.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable, Sequence
 from typing import Any, NoReturn

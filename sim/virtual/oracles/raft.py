@@ -6,8 +6,6 @@ what it applies as committed, who becomes leader, and what a node reads back aft
 represented by a hash, so two prefixes are compared in one step.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The oracle for Raft's use of commit indexes after a blackout, and the only place where a loss of entries is excused."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final
 

@@ -1,7 +1,5 @@
 """Oracles for what Raft offers besides safety: stable leaders, changes of the members, and prompt reads."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, Final
 
 from consensus.core import Core, CoreView, EntryKind, entry_position

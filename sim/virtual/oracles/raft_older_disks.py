@@ -1,8 +1,6 @@
 """Oracles for a Raft node that has gone back in time: it notices that whenever a running node could tell it, never without
 cause, and then stands aside until it has rejoined. What the nodes have recorded of each other plays no part here."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final

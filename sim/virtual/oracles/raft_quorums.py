@@ -1,8 +1,6 @@
 """Which nodes form a quorum of a Raft cluster, for the oracles. This does not use the
 protocol's own code, which may be wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@
 rare conditions, but these oracles detect the broken rule immediately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar, Final
 

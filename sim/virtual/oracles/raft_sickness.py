@@ -5,8 +5,6 @@ constants.
 Each `demand` method lets the cluster run, and raises Violation if it does not behave as demanded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from statistics import median_low
 from typing import Final, NoReturn

@@ -4,8 +4,6 @@ what they compute keeps the manual's promises.
 This module is compiled, like every subclass of `Oracle`. So its work is in `sim.virtual.oracles.ranking_replay`, which extends
 the machine, and cannot be compiled."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sim.virtual.hosts.host import Host

@@ -1,8 +1,6 @@
 """Which id a full ranking model drops, according to the manual. Part of `sim.virtual.oracles.ranking_reference`, and like it
 without code of `node.ranking`. It looks at all ids each time, so it suits only small models."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from dataclasses import dataclass

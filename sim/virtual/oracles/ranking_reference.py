@@ -1,8 +1,6 @@
 """What the manual promises about the ranking machine, as a reference that learns nothing: it only knows which users, items,
 versions and imports exist. It decodes commands, results and answers itself, and shares no code with `node.ranking`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ It replays the committed log, and judges each answer that a client got at the in
 the right thing at the right moment, so it also sends queries of its own to the replayed machine. At the end, it tries the
 promises about learning on a copy of the state (`sim.virtual.oracles.ranking_trials`)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random

@@ -4,8 +4,6 @@ about which nobody else has said anything.
 A trial continues a copy of the state that a run has reached, with users and items of its own. It uses only what a node uses of
 the machine, and its bounds are those of the manual, so it knows nothing of how the model computes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from random import Random

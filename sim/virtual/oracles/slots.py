@@ -5,8 +5,6 @@ sign a vote, lose power before the vote is durable and sent, and then vote diffe
 for its bytes in the encoded messages of that node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -5,8 +5,6 @@ load, and use no constant of the protocols.
 A *stretch* is the time from one change of the world to the next: the slowness or an outage begins or ends.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final

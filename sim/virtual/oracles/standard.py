@@ -4,8 +4,6 @@
 real node wastes its CPU time, memory or network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final

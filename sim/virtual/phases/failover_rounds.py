@@ -9,8 +9,6 @@ Links that all become late must not cost a Raft cluster its leader.
 The limit follows from the plan's time-outs and from the delays that the round has caused. No node is asked for its time-outs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import replace
 from typing import Final

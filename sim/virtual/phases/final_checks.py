@@ -2,8 +2,6 @@
 of the nodes must match it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Final
 

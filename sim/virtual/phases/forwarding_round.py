@@ -4,8 +4,6 @@ The clients write while the leader is cut off from them. Then they write again w
 after one has tried to use up the numbers of another's session. The final checks of the history show that each write took effect
 once, and was its client's own."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final

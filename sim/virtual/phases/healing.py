@@ -2,8 +2,6 @@
 repaired, and all nodes must reach the same state.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from random import Random

@@ -10,8 +10,6 @@ There are three kinds of rounds:
 Whether a quorum is possible follows from the members and the faults alone (`sim.virtual.oracles.raft_quorums`).
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Sequence
 from itertools import combinations

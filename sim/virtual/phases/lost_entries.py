@@ -5,8 +5,6 @@ Either a leader with the entries commits them again, and the run goes on like an
 that the nodes with the lost one notice it and keep it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.raft import RaftCore

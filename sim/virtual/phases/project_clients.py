@@ -7,8 +7,6 @@ With the ranking machine, the first client also carries the load of a shared fee
 This module is always interpreted. It must not inherit from the simulator's classes, because those may be compiled.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import trio

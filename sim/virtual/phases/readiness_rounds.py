@@ -7,8 +7,6 @@ all disks or all links are slow. Once writes have been succeeding for a while, n
 The limits are those of the manual. Whether writes can succeed follows from the faults, and whether they do from the clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final, NoReturn

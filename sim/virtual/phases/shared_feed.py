@@ -6,8 +6,6 @@ loses power right after a write, and the feed must go on answering.
 This module is always interpreted, like `sim.virtual.phases.project_clients`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -5,8 +5,6 @@ Each round begins with a restart of all nodes, because a node that remembers ear
 for minutes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """What may happen in a simulated run that passes nevertheless, and why it is no failure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

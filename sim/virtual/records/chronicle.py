@@ -1,7 +1,5 @@
 """Remembers who committed each entry, who led each term and who restarted, to tell how a fork came about."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 from zlib import crc32

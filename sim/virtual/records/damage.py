@@ -1,8 +1,6 @@
 """The lasting damage that the faults of a run have done on purpose. Faults write it down, and oracles and checks read it, so
 that they do not blame a node for what was done to it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

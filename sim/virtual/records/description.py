@@ -1,7 +1,5 @@
 """The view of a core in words, for hosts and for walks."""
 
-from __future__ import annotations
-
 from consensus.core import CoreView
 
 

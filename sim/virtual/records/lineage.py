@@ -1,7 +1,5 @@
 """What a run knows of the committees of a BFT cluster whose members can change (`consensus.bft.epochs.lineage`)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from consensus.bft.roster import Roster

@@ -1,7 +1,5 @@
 """How the parts of a simulated run reach the oracles without depending on them: lists of methods, by kind of event."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """The result of a simulated run."""
 
-from __future__ import annotations
-
 import traceback
 from array import array
 from collections.abc import Iterable

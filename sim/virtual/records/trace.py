@@ -3,8 +3,6 @@
 Only some runs, such as replays and short drills, record moments. In other runs `World.trace` is None and costs nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final

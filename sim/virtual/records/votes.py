@@ -1,7 +1,5 @@
 """The rule that a node keeps its vote through a restart, for any protocol that shows a vote in `CoreView.voted_for`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from consensus.core import CoreView

@@ -1,8 +1,6 @@
 """Lets simulated runs test the built-in BFT protocol. It makes the same declaration as a plugin (`byzantine.py`), and adds
 time-outs, oracles and strategies of its own. `sim.virtual.subjects.ProtocolSubject` describes the fields of `BFT` at the end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from random import Random

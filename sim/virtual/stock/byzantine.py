@@ -2,8 +2,6 @@
 node, and Byzantine members. `subject_of` adds the oracles and themes for a plugin; those of the built-in protocol are in
 `bft.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """Lets simulated runs test Raft. `sim.virtual.subjects.ProtocolSubject` describes the fields of `RAFT`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Final

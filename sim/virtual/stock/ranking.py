@@ -1,7 +1,5 @@
 """Lets simulated runs test the ranking state machine."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

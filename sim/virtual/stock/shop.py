@@ -2,8 +2,6 @@
 
 `sim.virtual.stock.ranking` has the simpler workload of drills and of plans whose machine is plain `ranking`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -4,8 +4,6 @@ A plan has only the step `calm`, which stands for all steps of the ending. They 
 steps before them, or after a repair, other messages are sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Chooses the steps of a walk while nothing goes wrong: each message, write and timer has its turn."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """The rules that a walk checks after every step. They hold for every protocol, and need only `Out` and `Core.observe`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Runs the walk of a plan, and returns its result in the form of any other run."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from hashlib import sha256
 

@@ -5,8 +5,6 @@ from copies of the disks, and run without further faults until they have committ
 on the way, the first one is lost. All this could really happen, so a correct protocol never fails the test.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Takes the steps of a walk as the events of a timeline, so that a `World` can run its plan, and the debugger can stop it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from consensus.core import NEVER

@@ -1,7 +1,5 @@
 """A walk that writes a trace for the reports, and tells each step in a sentence."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from consensus.core import CoreView, entry_position

@@ -1,7 +1,5 @@
 """Carries out the steps of a walk. Towards a core it behaves like a replica."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable

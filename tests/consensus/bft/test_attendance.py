@@ -1,7 +1,5 @@
 """Tests of which members a BFT core reports as absent, on virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random

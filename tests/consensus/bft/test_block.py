@@ -1,8 +1,6 @@
 """Tests of blocks: a block has exactly one encoding, its digest covers every field, and the genesis block identifies the
 committee."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from typing import Any
 

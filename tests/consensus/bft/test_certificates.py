@@ -1,7 +1,5 @@
 """Tests of certificates: valid only with signatures of enough distinct members for exactly the certified statement."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

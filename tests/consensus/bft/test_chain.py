@@ -1,8 +1,6 @@
 """Tests of the chain of blocks. All fields of a block can be computed from its parent, round, author, batches and certificate.
 The leader schedule depends on who signs certificates and whose turns as leader were skipped."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

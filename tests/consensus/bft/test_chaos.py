@@ -1,7 +1,5 @@
 """Tests BFT cores in a simulated cluster with many faults. `bft_world` checks every message and every committed entry."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

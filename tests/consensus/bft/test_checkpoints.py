@@ -1,8 +1,6 @@
 """Tests of checkpoints: a quorum with equal states certifies them, an older certificate never replaces a newer one, and a
 Byzantine member can spoil only its own vote."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import permutations
 

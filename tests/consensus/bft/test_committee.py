@@ -1,7 +1,5 @@
 """Tests of committees: any two quorums share an honest member, and the members that remain after u failures form a quorum."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,8 +1,6 @@
 """Tests of what `BftCore` itself decides: whose messages it reads and which it rejects, what it does with certificates, when it
 proposes, and when it must be woken. n2 leads round 1, and n3 leads round 2."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

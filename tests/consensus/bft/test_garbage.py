@@ -1,8 +1,6 @@
 """Tests that malformed messages never make `receive` raise an exception, and that the core stores only a limited amount of
 them."""
 
-from __future__ import annotations
-
 import dataclasses
 import typing
 from typing import Any, get_type_hints

@@ -1,8 +1,6 @@
 """Tests how much work one Byzantine member can cause for the others: little before it is detected, and none for some time
 after."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from typing import Any

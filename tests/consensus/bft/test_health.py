@@ -1,7 +1,5 @@
 """Which members find that they are slow. The clusters are idle, because the probes need no writes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

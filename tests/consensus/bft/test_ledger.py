@@ -1,8 +1,6 @@
 """Tests of the ledger: when entries are delivered, how a fetched state is installed, and what a node records, sends and deletes
 at a checkpoint. `test_recovery.py` tests how it is rebuilt."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """What a member that fails only partly costs one client, and whether the others name it. On virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

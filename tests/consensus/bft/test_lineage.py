@@ -1,7 +1,5 @@
 """Rosters, handovers, and the blocks that end an epoch."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgpack

@@ -2,8 +2,6 @@
 
 The node is n1, which leads none of the first three rounds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the deadline of a round."""
 
-from __future__ import annotations
-
 import pytest
 
 from consensus.bft.pacemaker import Pacemaker

@@ -1,7 +1,5 @@
 """Tests of the pause in which a BFT leader collects batches."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,8 +1,6 @@
 """Tests of batches that wait for a block: limited memory per member, fair shares for all members, and no batch refused that a
 block needs."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import pairwise
 

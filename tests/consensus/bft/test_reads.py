@@ -1,8 +1,6 @@
 """Tests of read barriers in the protocol core of one BFT node. Before the node answers a read, it asks a quorum for the highest
 certificate that each member knows, and commits the log up to the highest of these. The tests play the other members."""
 
-from __future__ import annotations
-
 from bft_solo import BLOCK, FOUR, Solo, bare_core
 
 from consensus.bft.certificates import QuorumCertificate

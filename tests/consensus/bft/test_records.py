@@ -1,8 +1,6 @@
 """Tests of the BFT journal: what is recorded and how it is read, which certificates a node keeps, which writes are durable, and
 how much disk space is left."""
 
-from __future__ import annotations
-
 import pytest
 from bft_solo import BLOCK, Solo
 

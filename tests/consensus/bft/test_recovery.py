@@ -1,8 +1,6 @@
 """Tests of recovery after power cuts: which messages a BFT node sends again, which it must never send, and which journals are
 invalid."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 

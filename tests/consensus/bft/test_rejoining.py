@@ -1,7 +1,5 @@
 """Tests how a member that has forgotten what it signed rejoins: first a single core step by step, then clusters with faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import count

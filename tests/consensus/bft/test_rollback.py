@@ -1,7 +1,5 @@
 """A member finds out from its own signatures that it runs on an older copy of its disk."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

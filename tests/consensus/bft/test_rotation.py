@@ -1,7 +1,5 @@
 """The schedule of leaders that follows the power domains. Every chain is also checked by the audit's own code."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

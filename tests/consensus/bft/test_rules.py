@@ -1,7 +1,5 @@
 """Tests of the safety rules alone (`consensus.bft.rules`)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,8 +1,6 @@
 """Tests of the two ways in which a BFT node saves work: votes that go only to the next leader, and short batches that share a
 disk write with the next record."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from bft_solo import BLOCK, NO_MARKS, Solo

@@ -1,7 +1,5 @@
 """Tests that a member catches up at the pace of its correct peers, whatever the others do with sizes, timing and first place."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable

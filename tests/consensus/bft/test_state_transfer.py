@@ -1,7 +1,5 @@
 """Tests of state transfer at checkpoints: with a single core, with a simulated cluster, and with `StateTransfer` alone."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """How a chain gets the schedule of leaders that follows the power domains."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,8 +1,6 @@
 """Tests of catching up: which blocks stay pending, what is requested from whom and when, which blocks get into the tree, and what
 a peer gets in reply."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests how a single BFT core gives up a round, and how it uses the timeouts of others. The tests play the other members."""
 
-from __future__ import annotations
-
 import pytest
 from bft_solo import Solo
 

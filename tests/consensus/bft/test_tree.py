@@ -1,7 +1,5 @@
 """Tests of the tree of verified blocks: what it keeps and what it deletes when the chain forks, is committed and is pruned."""
 
-from __future__ import annotations
-
 import pytest
 from bft_chain import batch, committee_of, seal
 

@@ -1,7 +1,5 @@
 """When a member tries its links, and what it concludes. `test_waits` has whole clusters."""
 
-from __future__ import annotations
-
 from consensus import wire
 from consensus.bft.policy.trials import BATCH_US, FRACTION, INTERVAL_US, LONG_BYTES, Trials
 from consensus.core import Out

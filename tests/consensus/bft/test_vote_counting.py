@@ -1,8 +1,6 @@
 """Tests how a single BFT core turns votes into certificates, and which certificates commit a block. The tests play the other
 members."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from bft_solo import BLOCK, FOUR, NO_MARKS, Solo

@@ -1,8 +1,6 @@
 """Tests of the votes and proposals of a single BFT node: which blocks it votes for, which it must not vote for, and which it
 proposes. The tests play the other members."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests which votes, timeouts and proposals count, which signatures are verified, and the limits of the evidence."""
 
-from __future__ import annotations
-
 import pytest
 from bft_solo import FOUR, Counting
 

@@ -1,7 +1,5 @@
 """Time-outs follow a cluster that is slow as a whole, and no liar stretches them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from random import Random

@@ -1,7 +1,5 @@
 """A server helps to elect no log that lacks an entry which a peer has announced as committed."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import Solo, entries
 

@@ -1,7 +1,5 @@
 """Tests that Raft's five properties hold under all mixtures of faults, and that it makes progress afterwards (`core_world`)."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

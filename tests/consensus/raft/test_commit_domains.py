@@ -1,7 +1,5 @@
 """Tests of commits that must span several power domains."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of how a Raft server handles inputs that come early, late or in an unusual role, and of the view that it gives."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

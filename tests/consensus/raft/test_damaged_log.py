@@ -1,7 +1,5 @@
 """Tests of a server that has lost a part of its log to a damaged disk. It keeps its promises, and gets the entries again."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

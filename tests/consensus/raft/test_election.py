@@ -1,7 +1,5 @@
 """Tests of the rules of Raft's elections: when a server campaigns, which votes it grants, and which votes it counts."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import FIVE, THREE, Solo, entries, snapshot
 

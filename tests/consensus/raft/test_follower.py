@@ -1,7 +1,5 @@
 """Tests of which entries and snapshots a Raft server takes from its leader."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import THREE, Solo, entries, snapshot
 

@@ -1,7 +1,5 @@
 """Tests of a Raft server while its disk or the disks of others have no space for entries (`Core.disk_space`)."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import Solo, entries
 

@@ -1,7 +1,5 @@
 """Tests of the checks with which a Raft server notices that it has broken one of its own invariants."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import Solo, entries
 

@@ -1,7 +1,5 @@
 """Tests of when a Raft leader refuses writes or steps down, and of which messages it sends and which it saves."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

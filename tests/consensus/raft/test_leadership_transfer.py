@@ -1,7 +1,5 @@
 """Planned changes of leadership: a leader hands over to a member with a higher priority, and nothing is lost if that fails."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

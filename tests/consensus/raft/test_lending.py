@@ -1,7 +1,5 @@
 """Tests of elections that only one server can win, because it alone reaches a majority, although it lacks entries."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import FIVE, Solo, entries, snapshot
 

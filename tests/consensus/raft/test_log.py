@@ -1,8 +1,6 @@
 """Tests of the in-memory log. It is compared with a plain list of (term, bytes) under random operations, and checked after it
 has dropped entries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

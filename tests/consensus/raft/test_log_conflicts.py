@@ -1,7 +1,5 @@
 """A server keeps committed entries that the others have lost."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

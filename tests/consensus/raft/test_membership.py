@@ -1,7 +1,5 @@
 """Tests of the steps from one set of members to the next, and of a leader that carries them out."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that Raft's five properties hold while the members of the cluster change, under all mixtures of faults (`core_world`)."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,8 +1,6 @@
 """Tests of elections. Each checks a statement of the Raft paper (sections 5.1, 5.2, 5.4.1) or of Ongaro's thesis (4.2.3, 6.2,
 9.6)."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import FIVE, Solo, entries
 

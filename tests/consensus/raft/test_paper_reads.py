@@ -1,8 +1,6 @@
 """Tests of read barriers, after section 6.4 of Ongaro's thesis. Before a leader answers a read, it exchanges a round of messages
 to confirm that it still leads. A *lazy* read, for which no client waits, starts no round of its own."""
 
-from __future__ import annotations
-
 from raft_solo import FIVE, Solo, entries
 
 from consensus.core import Out, Refusal, RefusalCode

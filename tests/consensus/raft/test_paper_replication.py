@@ -1,8 +1,6 @@
 """Tests of replication and commits. Each checks a statement of the Raft paper (sections 5.3, 5.4.2, figure 8) or a rule of
 `consensus.core`."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import FIVE, Solo, entries
 

@@ -1,7 +1,5 @@
 """Tests of snapshots and log compaction (section 7 of the Raft paper), including power cuts during a snapshot."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import Solo, entries, snapshot
 

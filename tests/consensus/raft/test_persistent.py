@@ -1,7 +1,5 @@
 """Tests of a Raft server's persistent state: what it recovers, what it writes, and what it counts as durable."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of what a Raft leader sends to one peer: the limits, and how slow and late replies change its view of the peer."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

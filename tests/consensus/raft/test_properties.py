@@ -1,7 +1,5 @@
 """Tests of the five property checks: each accepts a correct history and reports the counterexample in a wrong one."""
 
-from __future__ import annotations
-
 from raft_properties import LogView, election_safety, leader_append_only, leader_completeness, log_matching, state_machine_safety
 from raft_solo import entries
 

@@ -1,7 +1,5 @@
 """Tests of how Raft reads its journal when it restarts, and which journals it must reject."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

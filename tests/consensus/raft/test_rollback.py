@@ -1,7 +1,5 @@
 """A server that runs on an older copy of its disk counts for no quorum until it has rejoined."""
 
-from __future__ import annotations
-
 import pytest
 from raft_solo import Solo, entries
 

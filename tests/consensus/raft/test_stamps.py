@@ -1,7 +1,5 @@
 """Servers remember each other's disks, and tell an older copy from the real one."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A leader hands over only to a member that could lead, and does so if it cannot reach enough power domains itself."""
 
-from __future__ import annotations
-
 import pytest
 from core_world import CoreWorld
 from raft_solo import Solo

@@ -1,7 +1,5 @@
 """Tests of the range of a Raft server's limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from consensus.raft.timing import Timing

@@ -1,7 +1,5 @@
 """Tests that an operator's commands wait for nodes behind slow links, and not for dead ones."""
 
-from __future__ import annotations
-
 import contextlib
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Fixtures for tests of connections between nodes and clients."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

@@ -1,7 +1,5 @@
 """Tests of the reader for TOML and JSON files of users."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

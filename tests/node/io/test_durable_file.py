@@ -1,7 +1,5 @@
 """A new folder is absent or complete, and durable once it is there."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Tests of the reader that converts tables to dataclasses."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Tests of the key-value machine: its commands, refusals, digests and snapshots."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Tests that many interactions are divided into commands that are small enough for a node."""
 
-from __future__ import annotations
-
 from node.io.config.config import Limits
 from node.ranking import RankingSettings, commands
 from node.ranking.batches import observe_batches

@@ -1,7 +1,5 @@
 """Tests of long runs of the same few commands without a digest between them: what they leave behind, and what an entry costs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import sha256
 from itertools import count

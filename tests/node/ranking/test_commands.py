@@ -1,7 +1,5 @@
 """Tests of the validation of ranking commands and queries: its errors say what is wrong, where, and what to do."""
 
-from __future__ import annotations
-
 import contextlib
 
 import msgpack

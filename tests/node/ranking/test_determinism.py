@@ -1,8 +1,6 @@
 """Tests that the same commands always give exactly the same state: in any grouping, compiled or not, with or without snapshots in
 between."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of text ids, of imports that record each row exactly once, and of the export of rows."""
 
-from __future__ import annotations
-
 import msgpack
 import numpy as np
 import pytest

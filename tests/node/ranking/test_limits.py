@@ -1,7 +1,5 @@
 """Tests of a ranking machine with commands that trigger a bug, and at its memory limit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from node.ranking import RankingMachine, RankingSettings, commands

@@ -1,7 +1,5 @@
 """Tests of what commands do to the ranking machine, and how it answers queries."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

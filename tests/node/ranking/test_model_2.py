@@ -1,7 +1,5 @@
 """Tests of what model 2 does: the switch, its commands and queries, and the bounds on what one user can contribute."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from random import Random

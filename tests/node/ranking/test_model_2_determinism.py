@@ -1,8 +1,6 @@
 """Tests that a log gives models 2 and 3 exactly the same state and answers: in any grouping, compiled or not, across snapshots,
 and in every release."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of what model 3 adds to the state: deleted and hidden ids, the counts of imports, and DELTA at any width."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

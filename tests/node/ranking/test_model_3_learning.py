@@ -1,7 +1,5 @@
 """Tests of how model 3 learns and ranks: floods, learning after a reset, untrained items, withheld candidates and dislikes."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

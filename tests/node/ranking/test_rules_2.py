@@ -1,7 +1,5 @@
 """Tests of the rules 2 of model 3: the switch, busy users who are no flood, the settings of versions, and hidden ids."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A replica sends a snapshot to the operator."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of complete replicas with real BFT cores: signed requests, equal answers from all nodes, and snapshots at checkpoints."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from pathlib import Path

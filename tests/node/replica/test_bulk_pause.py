@@ -1,7 +1,5 @@
 """Tests that a leader holds an import back while a snapshot or a digest keeps many old rows, and that nothing else waits."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

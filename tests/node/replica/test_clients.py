@@ -1,7 +1,5 @@
 """Tests of the messages that a replica sends to its clients, and to which of them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Changes of the committee, with complete replicas."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -4,8 +4,6 @@ At each *mark*, an entry of the log, every replica reports two hashes: one of it
 value).
 """
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests of the findings about slow disks and links: which measurements lead to them, and which do not."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

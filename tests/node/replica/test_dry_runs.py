@@ -1,7 +1,5 @@
 """Before a committee ends, its members prove that a quorum has the same snapshot. With complete replicas."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of finality proofs: a valid proof is accepted, and a proof with any change is rejected."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import json

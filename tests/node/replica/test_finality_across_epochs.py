@@ -1,7 +1,5 @@
 """Finality proofs of a cluster whose committee changes."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Tests of a replica with a full disk: it refuses writes until there is space again, and does everything else as usual."""
 
-from __future__ import annotations
-
 from random import Random
 
 from replica_bench import Alone, Bench

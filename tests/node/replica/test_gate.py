@@ -1,8 +1,6 @@
 """Tests that a replica sends the messages in `Out.wait` only when the records that they depend on are durable (ordering rules 1
 and 2 in `consensus.core`). A *ticket* is the number of a write to the journal."""
 
-from __future__ import annotations
-
 from replica_bench import Bench
 
 from node.disk import JOURNAL, SNAPSHOT

@@ -1,7 +1,5 @@
 """Tests of which voters a leader finds too far behind to help it commit."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of a replica whose machine has lazy snapshots and a gradual digest, as the ranking machine has."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that only its owner can use a session, and of the limits of the replicated state."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 from replica_bench import Bench

@@ -1,8 +1,6 @@
 """Tests of *marks* in the log of a BFT cluster: entries at which all replicas compare digests of their states (DIGEST), or also
 take a snapshot of exactly the same state (CHECKPOINT)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of a node's answers to requests to change the members of the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from unittest.mock import patch
 

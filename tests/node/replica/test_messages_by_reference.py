@@ -4,8 +4,6 @@ The simulator relies on this, because it passes objects instead of bytes unless 
 when it is delivered and again at the end. The run must be exactly like one that encodes and decodes every message.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import is_dataclass, replace
 from typing import Any

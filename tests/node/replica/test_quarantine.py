@@ -1,8 +1,6 @@
 """Tests of quarantine: a replica whose state differs from the log is detected. It stops answering and leading, and no other
 replica is affected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from random import Random

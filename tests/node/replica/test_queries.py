@@ -1,8 +1,6 @@
 """Tests of how a replica answers queries: from which state, how many in a turn, and which it refuses. A *pinned* query must be
 answered from the state right after the log entry that it names."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import islice
 from types import SimpleNamespace

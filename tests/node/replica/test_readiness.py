@@ -1,7 +1,5 @@
 """Tests of one node's decision whether writes succeed. `tests/sim/script/test_ready_for_writes.py` has whole clusters."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the steps by which a replica recovers from a damaged journal or a wrong state, and installs a peer's snapshot."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 from typing import Any

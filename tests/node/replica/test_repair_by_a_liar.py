@@ -1,7 +1,5 @@
 """Tests of a diverged BFT member that asks a Byzantine peer for a snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of what a replica does at its start, what it tells its core, and how it carries out the core's output."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """Tests of rebuilding a state from the disk of a stopped node."""
 
-from __future__ import annotations
-
 import pytest
 
 from consensus.core import EntryKind, Record, encode_entry

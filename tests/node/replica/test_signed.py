@@ -1,7 +1,5 @@
 """Tests of a replica in a cluster with signed requests: which requests it accepts, and which clients learn the results."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

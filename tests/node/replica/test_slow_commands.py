@@ -1,7 +1,5 @@
 """Tests that commands which count for more than their length (`node.machine.HasSlowCommands`) share fewer entries and turns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from replica_bench import Bench

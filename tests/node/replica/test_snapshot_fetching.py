@@ -1,7 +1,5 @@
 """Tests of which snapshots a replica asks for, fetches, writes and sends, on a full member and on a witness."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """Tests of when a replica takes a snapshot or asks for one, and of the order of snapshots, journal rotation and snapshot
 installation, with power cuts at every moment."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests of how many more members, and which power domains, a cluster may lose."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of writes through a follower, at the follower and at the leader."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

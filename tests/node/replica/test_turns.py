@@ -1,7 +1,5 @@
 """Tests that a replica does its work neither earlier nor later than it is due (`Replica.idle_until`, `Replica.deadline`)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import Mock
 

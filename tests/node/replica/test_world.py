@@ -1,8 +1,6 @@
 """Tests complete replicas with power cuts, partitions, slow disks and retrying clients. Besides the simulator's own oracles, two
 more check every run: one counts appended tokens, and one audits the disks."""
 
-from __future__ import annotations
-
 import inspect
 from collections import Counter
 from collections.abc import Iterator

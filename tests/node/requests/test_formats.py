@@ -1,7 +1,5 @@
 """Tests of how a command of a newer format gets into the log: that of a new cluster, and that of one with older members."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgpack

@@ -1,8 +1,6 @@
 """Tests of `TargetEntry` and `Lead`: the log index from which nodes answer a query again after their answers differed.
 test_queries.py tests the queries that a node pins."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

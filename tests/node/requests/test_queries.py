@@ -1,7 +1,5 @@
 """Tests of `QueryScheduler`, which decides when a query may be answered."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Compares `QueryScheduler` with a simple model on random steps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

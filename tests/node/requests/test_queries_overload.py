@@ -1,7 +1,5 @@
 """Tests of `QueryScheduler` when more queries arrive than can be answered."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of `WriteBatcher`: the limits of requests and blocks, and which connection gets an outcome."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a log may contain entries of both hash functions, and that a cluster accepts BLAKE3 only if it is set up for it."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 import pytest

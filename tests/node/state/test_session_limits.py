@@ -1,8 +1,6 @@
 """Tests of the limits of the session table: which session is forgotten, and how much memory an owner gets. A command is
 *settled* when its client has the outcome and will not repeat it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import sha256
 

@@ -1,7 +1,5 @@
 """Tests of the results that one session remembers (`node.state.sessions`), and of their hash."""
 
-from __future__ import annotations
-
 import pytest
 from session_table import CHAIN
 

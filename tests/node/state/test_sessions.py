@@ -1,8 +1,6 @@
 """Tests of the session table: each command takes effect exactly once, and repeated commands get the original answer.
 A command is *settled* when its client has the outcome and will not repeat it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of signed requests: what members check before they vote for a batch (`node.state.signed_requests`)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

@@ -1,7 +1,5 @@
 """Tests of sessions that a client opens with its signature (`node.state.sessions`)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

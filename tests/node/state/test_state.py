@@ -1,7 +1,5 @@
 """Tests of the replicated state: chain value, sessions and state machine together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from hashlib import sha256
 

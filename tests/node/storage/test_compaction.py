@@ -1,7 +1,5 @@
 """Tests of which snapshots a node writes, offers and keeps, and of the space that it reserves for the next one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of starts from damaged disks: after which damage a Raft node starts, and what it then knows."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests how a BFT member gives up a damaged, lost or restored disk, and that no power cut lets it sign too early."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from random import Random

@@ -1,8 +1,6 @@
 """Tests of the journal with power cuts: after every operation, during operations, and during recovery, with all kinds of torn
 writes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from random import Random

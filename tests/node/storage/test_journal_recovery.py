@@ -1,7 +1,5 @@
 """Tests of journal recovery: what it restores, when it refuses, and what it reports."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from random import Random

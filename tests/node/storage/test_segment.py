@@ -1,8 +1,6 @@
 """Tests with segments that are built byte by byte: limits of the format, what counts as damage, how it is reported, and what a
 start does."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from zlib import crc32

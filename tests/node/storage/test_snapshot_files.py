@@ -1,7 +1,5 @@
 """Tests of snapshot files, of sending them in pieces, and of a start with damaged ones."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from hashlib import sha256
 from random import Random

@@ -1,7 +1,5 @@
 """Tests of how a replica reserves disk space (`node.storage.space`, `node.storage.durability_gate`)."""
 
-from __future__ import annotations
-
 import pytest
 
 from consensus.core import NEVER, UNLIMITED_SPACE

@@ -1,7 +1,5 @@
 """Tests of fetching a snapshot from another replica, piece by piece."""
 
-from __future__ import annotations
-
 import pytest
 
 from consensus.core import NEVER, SnapshotMeta

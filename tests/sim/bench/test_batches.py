@@ -1,7 +1,5 @@
 """Tests that competitors are also measured with batches, of the size that suits them best."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

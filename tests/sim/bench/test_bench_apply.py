@@ -1,7 +1,5 @@
 """Tests of the benchmark `apply`, which measures how fast the ranking model applies commands."""
 
-from __future__ import annotations
-
 import pytest
 from work import counting_lines
 

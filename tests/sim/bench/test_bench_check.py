@@ -1,7 +1,5 @@
 """Tests of the benchmark of the history checkers."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.bench import check as bench

@@ -1,7 +1,5 @@
 """Tests of benchmarks on a dask.distributed cluster (`--engine`), and of the lock with which a measurement reserves a machine."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Tests of the benchmark `learn`."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 from itertools import repeat

@@ -1,7 +1,5 @@
 """Tests of the benchmark `serve`."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

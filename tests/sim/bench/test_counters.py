@@ -3,8 +3,6 @@
 
 If a change makes a number smaller, lower it here. If it makes one larger, it needs a reason."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator

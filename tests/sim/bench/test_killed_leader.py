@@ -1,7 +1,5 @@
 """Tests of benchmarks that kill the leader under load."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Tests of loads: when operations start, what counts as latency, and when a run is void."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.bench.loads import READ, Load, LoadRecorder, Usage, why_void

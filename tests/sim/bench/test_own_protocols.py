@@ -1,7 +1,5 @@
 """Tests of benchmarks with a user's protocol, and of the table that compares protocols."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import asdict, fields
@@ -78,7 +76,7 @@ def test_what_a_protocol_cannot_do_is_refused_before_anything_is_measured(words:
 
 
 def run(system: str, load: object, **values: Any) -> Run:
-    empty: dict[str, Any] = {field.name: "" if field.type == "str" else 1 for field in fields(Run)}
+    empty: dict[str, Any] = {field.name: "" if field.type is str else 1 for field in fields(Run)}
     return Run(**empty | {"system": system, "load": str(load)} | values)
 
 

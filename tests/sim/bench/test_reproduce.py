@@ -1,7 +1,5 @@
 """Tests of the published results that `bench.py reproduce` measures again: small versions, on virtual time."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of statistics, targets, comparison and output of benchmark results."""
 
-from __future__ import annotations
-
 import csv
 import json
 from dataclasses import asdict, replace

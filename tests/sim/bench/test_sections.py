@@ -1,7 +1,5 @@
 """Tests that the sections of the page print only figures that are certain enough, and say what is needed to repeat them."""
 
-from __future__ import annotations
-
 from dataclasses import fields, replace
 from typing import Any
 
@@ -20,7 +18,7 @@ def around(middle: float, half: float) -> Interval:
 
 
 def runs_of(system: str, *speeds: float, load: object = MANY_UPDATES) -> list[Run]:
-    values: dict[str, Any] = {field.name: "" if field.type == "str" else 0 for field in fields(Run)}
+    values: dict[str, Any] = {field.name: "" if field.type is str else 0 for field in fields(Run)}
     values |= {"system": system, "version": "9.9", "load": str(load), "nodes": 3, "value_bytes": 256, "updates_per_entry": 50}
     return [
         replace(Run(**values), repetition=number, per_s=speed, p50_ms=1e6 / speed, p99_ms=2e6 / speed)

@@ -1,7 +1,5 @@
 """Tests that `bench sickness` counts the right writes, and that its table hides no bad run."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

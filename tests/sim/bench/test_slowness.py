@@ -1,7 +1,5 @@
 """Tests of the benchmark of clusters that are slow as a whole."""
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import sys

@@ -1,7 +1,5 @@
 """Tests of the soak test: it notices leaks and a cluster that does not work, and has no leak of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that the table of `bench systems` claims only what its drills have shown."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of the benchmark `wan`: its latencies agree with calculations by hand, and its network behaves as described."""
 
-from __future__ import annotations
-
 import csv
 import json
 from itertools import product

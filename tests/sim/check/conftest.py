@@ -1,7 +1,5 @@
 """A small run without a cluster, as input for the checks: a log, the folders that contain it, and the clients' history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 

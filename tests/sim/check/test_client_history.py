@@ -1,7 +1,5 @@
 """Tests of the file with the history of all clients' operations."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of the verdict on a drill: passed, failed, or void because something that was required did not happen."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of the benchmarks' command line: invalid options are refused before anything starts."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Tests of scripts/check_history.py: exit codes, output, and refused input."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests of what the scripts have in common: help and interruption. Also tests `make clean`."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

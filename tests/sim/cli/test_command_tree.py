@@ -1,7 +1,5 @@
 """Rules that hold for every command of `ridethrough`: help by task, explained options, old spellings, and errors as JSON."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Every number on a command line has limits, and a value past them ends in a sentence."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

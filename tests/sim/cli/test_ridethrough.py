@@ -1,7 +1,5 @@
 """Tests of the command `ridethrough`: its tools, completion, how hints name it, and what it takes from the current folder."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

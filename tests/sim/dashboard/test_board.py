@@ -1,7 +1,5 @@
 """Tests of the frames of the dashboard. A frame is the state of the whole cluster at one moment: nodes, requests and events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

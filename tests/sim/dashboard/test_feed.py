@@ -1,8 +1,6 @@
 """Tests how a display (a dashboard in a browser or terminal) gets the frames that it does not have yet. A frame is the state of
 the cluster at one moment."""
 
-from __future__ import annotations
-
 from sim.dashboard.feed import FRAMES_AT_ONCE, Feed
 
 

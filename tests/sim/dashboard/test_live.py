@@ -1,8 +1,6 @@
 """Tests how the dashboard follows a cluster, counts its requests and reads their latency, and of its switches, which cut and
 restore power and links."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock

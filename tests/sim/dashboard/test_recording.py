@@ -1,7 +1,5 @@
 """Tests the playback of finished runs, and of one that is still being written."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the requests that the dashboard answers, and of who may use its switches for power and links."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import AsyncIterator

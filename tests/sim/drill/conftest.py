@@ -1,7 +1,5 @@
 """Fixtures for tests of drills on virtual time."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.virtual.drills import drill_world

@@ -1,7 +1,5 @@
 """A leader whose power supply gives warning hands over before the power fails, so writes hardly pause."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Drills the example systems that fail over, with their default timing, in the shipped scenarios."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests on a virtual clock how long a cut or fault waits for a failover, and what the verdict makes of it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Tests which links and nodes a scenario's fault affects, and when it counts as effective."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests that faults, begun and ended without a timetable, act alike on real processes and on virtual time."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """The load on the ranking model goes through one shared feed without options."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

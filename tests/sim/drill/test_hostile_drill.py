@@ -1,8 +1,6 @@
 """Tests of a drill with a hostile client (fault `hostile`), and of its comparison with a harmless program that uses as much
 CPU time (fault `busy`)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

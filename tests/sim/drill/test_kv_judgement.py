@@ -1,7 +1,5 @@
 """Tests of `check_without_log`, which checks from the clients' operations alone whether a key-value history is linearizable."""
 
-from __future__ import annotations
-
 import msgpack
 
 from node.kv import cas, get, put

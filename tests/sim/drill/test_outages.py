@@ -1,7 +1,5 @@
 """Tests which domain a scenario's power cut affects when some nodes are Byzantine."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Drills with a protocol and a state machine that are not part of this project, on virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the scenario `poison`, on virtual time."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

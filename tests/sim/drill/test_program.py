@@ -1,7 +1,5 @@
 """Tests when the guard ends a drill, and which ends of node processes a drill reports as surprises."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from types import SimpleNamespace

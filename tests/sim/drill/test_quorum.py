@@ -1,7 +1,5 @@
 """Tests what a drill demands while its cuts and faults overlap, and while they leave no quorum."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

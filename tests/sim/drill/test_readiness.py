@@ -1,7 +1,5 @@
 """Tests that the load of a drill begins only when every node has caught up with the preparation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

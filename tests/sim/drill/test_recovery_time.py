@@ -1,7 +1,5 @@
 """Tests from which return of power a drill measures the time to recover."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Domains in regions: the links take as long as their distance, and that is no fault."""
 
-from __future__ import annotations
-
 import pytest
 
 from ridethrough import run_drill

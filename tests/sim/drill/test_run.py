@@ -1,7 +1,5 @@
 """Tests of `run_drill`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that a drill says what its users got, and fails only where that was less than promised."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

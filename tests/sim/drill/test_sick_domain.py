@@ -1,7 +1,5 @@
 """Tests the faults that make a whole power domain sick, and the scenario `brown-out`."""
 
-from __future__ import annotations
-
 import tomllib
 from dataclasses import replace
 from pathlib import Path

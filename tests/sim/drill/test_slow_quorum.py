@@ -1,7 +1,5 @@
 """Tests that a drill fails a cluster which is slow but connected and acknowledges nothing, and no cluster that is merely late."""
 
-from __future__ import annotations
-
 import pytest
 from virtual_drills import explained, failed, made, run
 

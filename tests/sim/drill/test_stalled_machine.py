@@ -1,7 +1,5 @@
 """Tests of verdicts on a machine that stalls. The runs are invented or virtual, and the stalls are invented."""
 
-from __future__ import annotations
-
 import json
 import random
 from dataclasses import replace

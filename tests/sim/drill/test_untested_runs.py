@@ -1,7 +1,5 @@
 """Tests that a drill does not pass if its cuts and faults could do no harm, and that it says what it has not checked."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Tests of BFT drills on virtual time: the same checks as with real processes, Byzantine nodes are detected, and the seed
 determines everything."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

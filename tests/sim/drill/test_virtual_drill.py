@@ -1,7 +1,5 @@
 """Tests of drills on virtual time: the seed determines everything, bugs are detected, and a run that proves nothing is void."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

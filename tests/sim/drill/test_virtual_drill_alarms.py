@@ -1,7 +1,5 @@
 """Tests of alarms in drills on virtual time: one for each power cut or lost member, and none without a fault."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that faults and power cuts in drills on virtual time have their effect, and are counted."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

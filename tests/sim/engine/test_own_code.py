@@ -1,7 +1,5 @@
 """Tests which of the user's modules are sent to workers, and how they are imported there."""
 
-from __future__ import annotations
-
 import importlib
 import shutil
 import sys

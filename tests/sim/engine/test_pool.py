@@ -1,7 +1,5 @@
 """Tests of local worker processes: how they end, and that Ctrl-C is left to the caller."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,8 +1,6 @@
 """Tests of `--engine` with a scheduler and workers that were started as on other machines: in other environments, in an empty
 folder. The scheduler's environment lacks the project."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,8 +1,6 @@
 """Tests of campaigns: the summary does not depend on how the batches are run, and the verdict and the exit code follow from the
 seeds' results."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,8 +1,6 @@
 """Tests of what a campaign should reach: the list of marks, those that each protocol can reach, and that a campaign is void if a
 fault that many seeds had never had an effect."""
 
-from __future__ import annotations
-
 import ast
 import sys
 import types
@@ -129,7 +127,7 @@ def test_the_module_of_the_marks_imports_no_other_and_a_mark_executes_one_line()
     tree = ast.parse(Path(marks.__file__).read_text(encoding="utf-8"))
     imported = {alias.name for n in ast.walk(tree) if isinstance(n, ast.Import) for alias in n.names}
     imported |= {str(n.module) for n in ast.walk(tree) if isinstance(n, ast.ImportFrom)}
-    assert imported == {"__future__", "typing"}
+    assert imported == {"typing"}
     assert lines_executed(marks.sometimes, "a branch") == 1
 
 

@@ -1,8 +1,6 @@
 """Tests of the exhaustive search, which tries every order of events in a small cluster. It is complete, the rules that reduce the
 number of states miss nothing, and each scope finds known bugs of Raft."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests that many stalls cannot hide one violation."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

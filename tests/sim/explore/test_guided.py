@@ -1,8 +1,6 @@
 """Tests of guided exploration: plans (descriptions of simulated runs) are made from earlier plans that reached new marks, which
 are rarely taken branches of the code."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

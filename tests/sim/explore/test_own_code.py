@@ -1,7 +1,5 @@
 """Researchers test changes, checks and faults of their own: mutants in a file, and modules in a folder."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

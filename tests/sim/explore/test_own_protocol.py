@@ -1,7 +1,5 @@
 """Tests of the tools for a user's protocol, with Multi-Paxos: campaigns, the exhaustive search and the conformance suite."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

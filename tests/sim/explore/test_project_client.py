@@ -1,7 +1,5 @@
 """Tests of simulated runs in which the project's real client sends the requests, not a simulated one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the table of a campaign's seeds."""
 
-from __future__ import annotations
-
 import csv
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """Tests of shrinking: the result fails in the same way, nothing more can be removed from it, and all candidates are valid
 plans."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any

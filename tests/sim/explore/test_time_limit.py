@@ -1,7 +1,5 @@
 """Tests that the time limit ends a run that hangs, affects nothing else, and restores the previous signal handlers."""
 
-from __future__ import annotations
-
 import gc
 import signal
 import threading

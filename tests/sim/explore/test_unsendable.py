@@ -1,7 +1,5 @@
 """Tests that each world reports what a plugin's core cannot send or store, as the protocol's error."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from dataclasses import replace

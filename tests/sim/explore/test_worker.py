@@ -1,8 +1,6 @@
 """Tests that a seed always gives the same trace: with or without tracing, alone or after other seeds, with any string hashing, in
 local processes and on a dask.distributed cluster."""
 
-from __future__ import annotations
-
 import gc
 import os
 import subprocess

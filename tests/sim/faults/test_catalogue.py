@@ -1,7 +1,5 @@
 """Tests of every kind of fault: its parameters are plain data, it has an effect, and afterwards everything is restored."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from random import Random

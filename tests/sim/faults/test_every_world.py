@@ -1,8 +1,6 @@
 """Tests that each kind of [[faults]] is complete, and that every world carries it out or refuses it. Each message names the step
 of "A new fault" (docs/explanation/architecture.md) that is missing."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import inspect

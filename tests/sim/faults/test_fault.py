@@ -1,7 +1,5 @@
 """Tests that schedules of faults can be written, edited and read again."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

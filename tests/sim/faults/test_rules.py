@@ -1,7 +1,5 @@
 """Tests of the rules for parameters of faults: all drawn ones are valid, and invalid ones are refused with their place."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random

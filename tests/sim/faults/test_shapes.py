@@ -3,8 +3,6 @@
 A shape is drawn as a *grudge*: the list of (sender, receiver) pairs whose messages are dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import combinations
 from random import Random

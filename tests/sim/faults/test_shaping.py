@@ -1,7 +1,5 @@
 """Tests of the model of slow and lossy links that the relay and virtual drills share."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

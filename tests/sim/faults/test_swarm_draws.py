@@ -1,8 +1,6 @@
 """Tests of the plans drawn from seeds. A plan describes one simulated run: the cluster, its load and its faults. Each plan
 depends only on its seed and damages no more nodes than the protocol tolerates, and the plans vary."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

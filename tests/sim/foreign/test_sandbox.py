@@ -1,7 +1,5 @@
 """Foreign programs, their disks and their network, and what is left of them."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """What a grid may vary, the scenarios that it makes, and what it refuses before the first run."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Whole grids on virtual time: their tables, plots and exit codes, and what is left after an interruption."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import json

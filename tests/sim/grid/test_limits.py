@@ -1,7 +1,5 @@
 """Which runs of a grid are in its means."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

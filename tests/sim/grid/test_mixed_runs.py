@@ -1,7 +1,5 @@
 """A grid must not hide that some of its runs had no quorum, or that a latency is only the deadline."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

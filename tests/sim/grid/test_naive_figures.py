@@ -1,7 +1,5 @@
 """Computes the figures of random drills a second time, in the most obvious way, from the raw files of each run."""
 
-from __future__ import annotations
-
 import csv
 import json
 import math

@@ -1,7 +1,5 @@
 """How a run is divided into phases, and what is measured in each."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sim.check.history import Operation

@@ -1,7 +1,5 @@
 """Where the plots of a grid put its values, and what `--plot` may ask for."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the claims of a placement study are checked by cutting power in the simulator."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

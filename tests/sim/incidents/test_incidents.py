@@ -1,7 +1,5 @@
 """Tests of drills that model real outages (incidents)."""
 
-from __future__ import annotations
-
 import dataclasses
 import html
 import io

@@ -1,7 +1,5 @@
 """Tests a Byzantine node as a process: it equivocates, and the others record evidence and continue without it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -1,7 +1,5 @@
 """Tests of the process with the hostile client."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Backups and audits of real nodes that compact their journals all the time."""
 
-from __future__ import annotations
-
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor

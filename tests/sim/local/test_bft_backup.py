@@ -1,7 +1,5 @@
 """Backups of BFT clusters of real processes, and clusters that are recovered from them."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What `add`, `remove` and `replace --new-key` do to the folder of a local BFT cluster. The nodes are invented."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections import Counter

@@ -1,7 +1,5 @@
 """A local BFT cluster of real processes changes its members while clients write."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

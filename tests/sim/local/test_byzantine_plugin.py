@@ -1,7 +1,5 @@
 """Tests a plugin that tolerates Byzantine members on real nodes and in drills, with the Simplex example."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import urllib.error

@@ -1,7 +1,5 @@
 """Backups, and clusters made from what is left of another one."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of interrupted and slow changes of the members. The cluster's nodes are invented."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Tests the memory of a real node. tests/sim/native has the same test for a compiled one."""
 
-from __future__ import annotations
-
 import learning_memory
 import pytest
 

@@ -1,7 +1,5 @@
 """Real nodes that are started on older copies of their data folders."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

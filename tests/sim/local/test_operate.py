@@ -1,8 +1,6 @@
 """Tests of how `up` waits for a leader, with an invented client and supervisor (the process that runs the nodes), and of how logs
 are followed."""
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@ The marks folder has marks, which say which data is synced. The trap in it makes
 so that the power can be cut there.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

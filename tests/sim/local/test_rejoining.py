@@ -1,7 +1,5 @@
 """Tests of `replace` in a BFT cluster, and of the node's option --declare-lost."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

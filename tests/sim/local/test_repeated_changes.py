@@ -1,7 +1,5 @@
 """Repeating an `add` or `replace` that was killed finishes it, and the clients' files follow. The nodes are invented."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Callable

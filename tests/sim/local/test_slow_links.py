@@ -1,7 +1,5 @@
 """Real nodes and clients on links whose round trips take seconds."""
 
-from __future__ import annotations
-
 import pytest
 
 from ridethrough import LocalCluster, kv

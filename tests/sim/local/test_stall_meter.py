@@ -1,7 +1,5 @@
 """Tests of the measurement of stalls, with an invented /proc and a virtual clock, and once with the real /proc."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

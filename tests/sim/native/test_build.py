@@ -1,7 +1,5 @@
 """Tests of the native build without a compiler: its key (a hash of its sources), the import hook, progress and interruption."""
 
-from __future__ import annotations
-
 import ast
 import os
 import shutil

@@ -2,8 +2,6 @@
 That is a reference cycle, and all variables of the closure stay in memory until the garbage collector comes. In a node that only
 learns, it hardly ever does."""
 
-from __future__ import annotations
-
 import ast
 
 import pytest

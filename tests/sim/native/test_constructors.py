@@ -1,8 +1,6 @@
 """Tests of the constructors that are generated for compiled dataclasses: they do the same as Python's, keep the line numbers, and
 no performance-critical class is missing."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import importlib.util

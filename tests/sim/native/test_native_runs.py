@@ -5,8 +5,6 @@ The tests use the native build of the current sources. If there is none, they ma
 minutes on two cores. Without a compiler they are skipped.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

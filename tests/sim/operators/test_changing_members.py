@@ -1,8 +1,6 @@
 """The members of deployed BFT clusters change, with one operator and with several. The nodes are real, on the loopback
 addresses from 127.0.0.11 on, where no other test takes their ports while they restart."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import shutil

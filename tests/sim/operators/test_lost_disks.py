@@ -1,8 +1,6 @@
 """Two of four operators lose their disks, and all follow "When too many members have lost their disks" in
 docs/how-to/back-up-and-recover.md. The nodes are real, on loopback addresses."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

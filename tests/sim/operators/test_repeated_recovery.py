@@ -1,7 +1,5 @@
 """A BFT cluster of real processes with the ranking model is recovered twice, each time from a backup without one member."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

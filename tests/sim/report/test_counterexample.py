@@ -1,7 +1,5 @@
 """Tests that the report of a drill draws the operations that are not linearizable."""
 
-from __future__ import annotations
-
 import msgpack
 import pytest
 

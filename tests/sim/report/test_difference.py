@@ -1,7 +1,5 @@
 """Tests of the comparison of drill runs: differences are listed, and runs that cannot be compared are recognised."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

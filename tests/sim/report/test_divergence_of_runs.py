@@ -1,7 +1,5 @@
 """Tests of the search for the first difference between two simulated runs."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

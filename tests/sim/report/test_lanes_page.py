@@ -1,8 +1,6 @@
 """Tests of the page that draws a simulated run, with a lane for each node: it shows everything that was recorded, and needs no
 other files."""
 
-from __future__ import annotations
-
 import json
 import re
 import xml.etree.ElementTree as ET

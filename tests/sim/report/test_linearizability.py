@@ -1,7 +1,5 @@
 """Tests of the drawing of a history: each bar belongs to the right operation."""
 
-from __future__ import annotations
-
 import re
 
 from sim.check.general import Op, check_history

@@ -1,7 +1,5 @@
 """Tests that the traces for Perfetto follow the Trace Event Format and contain every recorded moment."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections import Counter, defaultdict

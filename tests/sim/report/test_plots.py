@@ -1,7 +1,5 @@
 """Tests of the common style of plots."""
 
-from __future__ import annotations
-
 from io import StringIO
 from xml.etree import ElementTree
 

@@ -1,7 +1,5 @@
 """Tests of network and process faults in the report: each has a band in the timeline, and a row with its effects."""
 
-from __future__ import annotations
-
 import json
 
 from sim.report.html import render

@@ -1,7 +1,5 @@
 """Tests of the report of a drill: it shows every result, needs no other files, and refuses incomplete runs."""
 
-from __future__ import annotations
-
 import json
 import re
 import xml.etree.ElementTree as ET

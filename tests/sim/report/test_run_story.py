@@ -1,7 +1,5 @@
 """Tests of the conversion of a run's recorded events (moments) into spans and points that can be drawn."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 

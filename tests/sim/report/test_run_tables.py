@@ -1,7 +1,5 @@
 """Tests of the tables of a run: they contain what the run's files contain, with the right types, and damage is reported."""
 
-from __future__ import annotations
-
 import csv
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Tests of the text that shows a simulated run in a terminal: one line per recorded event (moment), one column per node."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

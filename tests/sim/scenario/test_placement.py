@@ -1,7 +1,5 @@
 """Tests of placing a stated number of nodes in each power domain."""
 
-from __future__ import annotations
-
 import pytest
 from virtual_drills import explained, made, run
 

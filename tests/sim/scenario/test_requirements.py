@@ -1,7 +1,5 @@
 """Tests that what a run needs follows from its scenario, and that what cannot be met is refused before it starts."""
 
-from __future__ import annotations
-
 import pytest
 from virtual_drills import made
 

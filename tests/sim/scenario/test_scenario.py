@@ -1,7 +1,5 @@
 """Tests of scenario files: all shipped ones can be loaded, and errors name the place of a mistake and the correction."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

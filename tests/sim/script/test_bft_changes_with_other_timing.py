@@ -1,7 +1,5 @@
 """Dry runs and consents are counted in blocks, so a change must also work where blocks are very rare or very frequent."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

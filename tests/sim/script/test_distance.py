@@ -1,7 +1,5 @@
 """Tests of clusters whose nodes and clients are far apart, or whose disks are all slow, on virtual time."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.kv import get, put

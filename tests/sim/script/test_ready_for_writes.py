@@ -1,7 +1,5 @@
 """What the status of whole clusters says about writes, on virtual time. `/readyz/write` gives the same answer."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.kv import put

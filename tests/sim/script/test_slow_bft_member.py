@@ -1,7 +1,5 @@
 """What a client of a BFT cluster gets beside a slow member, and over long distances. On virtual time."""
 
-from __future__ import annotations
-
 import pytest
 
 from node import kv

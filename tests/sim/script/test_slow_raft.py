@@ -1,7 +1,5 @@
 """Raft clusters whose disks or links are all slow, as their users meet them, on virtual time."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.kv import get, put

@@ -1,7 +1,5 @@
 """A node that needs a snapshot gets it over links on which each piece takes seconds."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """What the status promises about the next power cut, as users meet it, on virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

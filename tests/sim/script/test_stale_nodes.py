@@ -1,7 +1,5 @@
 """Tests of what clients and alarms make of a node that lags behind the others, on virtual time."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.kv import get

@@ -1,7 +1,5 @@
 """The clients of the shipped systems, with the real programs and with servers that fail."""
 
-from __future__ import annotations
-
 import contextlib
 import socketserver
 import sqlite3

@@ -1,7 +1,5 @@
 """Finding a system by its name, and what is said if that fails."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path

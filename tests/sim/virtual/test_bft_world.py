@@ -1,8 +1,6 @@
 """Tests of the BFT log in the simulator: it runs, tolerates every kind of Byzantine node, and bugs planted in its core are
 found."""
 
-from __future__ import annotations
-
 import dataclasses
 import subprocess
 import sys

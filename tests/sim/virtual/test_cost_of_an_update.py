@@ -1,8 +1,6 @@
 """Tests that an update costs no more messages, bytes and disk writes than it must. The counts are the same on every machine,
 because time is virtual. How long an update takes is measured by `scripts/bench.py`."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from dataclasses import replace

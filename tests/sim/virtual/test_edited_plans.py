@@ -1,8 +1,6 @@
 """Tests of plans (descriptions of simulated runs) that were edited by hand: an invalid plan is refused when it is read, with the
 place of the mistake and the allowed values."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import fields
 from typing import Any, get_type_hints

@@ -1,8 +1,6 @@
 """Tests with plans of simulated runs that once failed and must pass now. Any change of the messages can make a plan miss its
 situation, so a cause also needs a test that provokes it directly."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cache
 from itertools import permutations

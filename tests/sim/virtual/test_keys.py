@@ -1,7 +1,5 @@
 """Tests of the keys in simulated runs: each party can sign only as itself, and everyone can verify."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.faults.byzantine.keys import KEY_SIZE, SIGNATURE_SIZE, Notary

@@ -1,8 +1,6 @@
 """Tests of witnesses: members that vote and store the log, but do not apply it. The cluster has two nodes with a state and a
 witness, n3."""
 
-from __future__ import annotations
-
 import pytest
 
 from consensus import marks

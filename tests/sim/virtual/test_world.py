@@ -1,7 +1,5 @@
 """Tests of whole simulated runs: each depends only on its plan, is checked, and explains why it failed."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

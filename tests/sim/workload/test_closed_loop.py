@@ -1,7 +1,5 @@
 """A site on which users can click only what they are shown. With `-s`, pytest prints the figures of the benchmarks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests of the comparison of the model with the baselines."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import Counter

@@ -1,8 +1,6 @@
 """Tests of the measurement of ranking quality: results are comparable between runs and correct for known answers, and the model
 is good enough on MovieLens if that is installed."""
 
-from __future__ import annotations
-
 import math
 from importlib import metadata
 

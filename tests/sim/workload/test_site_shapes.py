@@ -1,8 +1,6 @@
 """The rule against floods and forgetting must not cost quality on sites of any shape. With `-s`, pytest prints the figures of
 the benchmarks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import accumulate

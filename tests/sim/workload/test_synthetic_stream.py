@@ -1,7 +1,5 @@
 """Tests that a synthetic stream of interactions (a user takes an item) is reproducible and has the documented properties."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.workload.stream import DataError

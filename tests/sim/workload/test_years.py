@@ -1,8 +1,6 @@
 """A feed with the same traffic every day must be as good, small and quick after three years as when it first became steady.
 With `-s`, pytest prints the figures of the benchmarks."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Iterator

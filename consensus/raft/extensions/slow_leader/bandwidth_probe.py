@@ -5,8 +5,6 @@ followers, and so would its successor. So before a follower calls its leader slo
 the most that the leader has lately sent to anybody between two probes, and sees how much longer that probe takes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Final

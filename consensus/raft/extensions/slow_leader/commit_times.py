@@ -3,8 +3,6 @@
 A probe carries what its sender has measured, so each voter knows the round trips of all links and the sync times of all disks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from consensus import quorum

@@ -17,8 +17,6 @@ stays unanswered requests votes as if it had been asked.
 Only elections decide who leads, so a wrong verdict costs time, and cannot harm the log.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from dataclasses import replace

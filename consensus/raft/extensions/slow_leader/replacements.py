@@ -4,8 +4,6 @@ Every voter keeps its own record, from the offers that it sees in the probes. A 
 probes, of which there are 400 a minute with a node's default settings.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 FIRST_PAUSE: Final = 32

@@ -1,7 +1,5 @@
 """The routes that show and change the settings of the ranking model, hide and delete items, forget users, and set factors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

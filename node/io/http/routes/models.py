@@ -1,8 +1,6 @@
 """What a node says about its models: metadata, readiness, configuration, statistics. The pages are those of the Open Inference
 Protocol v2 and of its extensions in Triton, whose clients use them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Final
 

@@ -1,8 +1,6 @@
 """The routes of the ranking model. Rank requests have the form of the Open Inference Protocol v2. The other routes record
 interactions, change items, publish or roll back versions, and freeze learning; each submits one command to the replicated log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import chain, islice

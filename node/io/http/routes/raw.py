@@ -1,8 +1,6 @@
 """The routes whose bodies are plain bytes: those of the key-value machine (`node.kv`), where the key is part of the path and the
 value is the body, and those of a machine that is a plugin, which defines the format of its commands, queries and results."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgpack

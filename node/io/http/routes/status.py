@@ -1,7 +1,5 @@
 """The routes that describe the node itself: health checks, status, metrics, and the finality proofs of a BFT cluster."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import trio

@@ -3,8 +3,6 @@ data and without the ranking model.
 
 Its name and tensors are those of the model that the examples of Triton's clients use, so these examples run against a node."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import trio

@@ -1,8 +1,6 @@
 """Goes through the attacks of the fault `aimed`. It watches the members through the same hooks as the oracles, and ends a step
 when the member that the step names has signed, stored, committed or begun to lead."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterator, Sequence
 from random import Random

@@ -5,8 +5,6 @@ core do the rest: a core that takes itself for a quorum makes well-formed certif
 the core's messages on their way out. A liar has no key but that of its own member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import replace
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """What the adversary knows of signatures: who has made them, for which statement, and on which side of the partition."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any, Final, NamedTuple
 

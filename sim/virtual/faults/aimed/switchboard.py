@@ -4,8 +4,6 @@ A message is judged when it arrives, not when it is sent, and each instance gets
 between any two messages, even if both were already under way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final

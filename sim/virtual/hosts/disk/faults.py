@@ -14,8 +14,6 @@ Sources:
 - Failed fsync: Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final

@@ -6,8 +6,6 @@ of the operations that it changes, so a disk without conditions runs at full spe
 data (bit rot). docs/reference/virtual-disk.md lists all faults.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence

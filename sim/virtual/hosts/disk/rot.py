@@ -5,8 +5,6 @@ whether a single node would mistake damage for a torn write (docs/explanation/du
 recognise"). The idea is from Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from dataclasses import dataclass

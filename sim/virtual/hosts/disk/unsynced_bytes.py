@@ -14,8 +14,6 @@ Source: the persistence properties of real file systems in Pillai et al., "All F
 2014, section 3.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from random import Random

@@ -1,7 +1,5 @@
 """Fetching a backup from scripted BFT members, on a virtual clock. tests/sim/local/test_bft_backup.py has real ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any

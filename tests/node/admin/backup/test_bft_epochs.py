@@ -1,7 +1,5 @@
 """Backups and recoveries of a BFT cluster whose committee has changed. The members are complete replicas in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path

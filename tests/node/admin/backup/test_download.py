@@ -1,7 +1,5 @@
 """Fetching a backup from scripted nodes, on a virtual clock. tests/hosts/test_life_of_a_cluster.py has real ones."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests that an export contains the whole model, as documented."""
 
-from __future__ import annotations
-
 import csv
 import json
 import math

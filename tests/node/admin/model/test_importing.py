@@ -1,7 +1,5 @@
 """Tests that an import records every row exactly once, whatever becomes of its commands."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace

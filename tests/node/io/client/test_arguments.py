@@ -1,7 +1,5 @@
 """Tests of what the clients do with arguments of the wrong shape or type."""
 
-from __future__ import annotations
-
 import enum
 import sqlite3
 from collections import Counter, namedtuple

@@ -1,7 +1,5 @@
 """Tests of the pause in which a client of a BFT cluster collects commands."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from statistics import median

@@ -1,7 +1,5 @@
 """Tests of a client's queries to a BFT cluster: an answer counts when enough nodes give it."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The state machine of a query to a BFT cluster: which nodes it asks, how long it waits, and which answer it accepts."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests of a client's commands to a BFT cluster: they are signed, and no reply of a single node settles them."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from typing import Any

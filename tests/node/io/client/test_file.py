@@ -1,7 +1,5 @@
 """Tests of `client.toml`, which describes a cluster to its clients."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

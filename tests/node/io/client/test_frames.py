@@ -1,7 +1,5 @@
 """Tests of `set_factors` with the tables of pandas."""
 
-from __future__ import annotations
-
 import warnings
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the blocking client in a process that gevent has patched."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of how a client finds the leader, and what becomes of open commands when it changes."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of a client's connections to scripted nodes: silent nodes, malformed messages, and closing."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from client_peer import CLUSTER, PeerWorld, client_of, gather

@@ -1,7 +1,5 @@
 """Tests that a write does not wait for the client's time-out when the client knows enough to ask again at once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """Tests of a client's queries with scripted nodes: which node is asked, when a second one is asked, and which answers are
 rejected."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from functools import partial

@@ -1,7 +1,5 @@
 """Tests of a client's commands with scripted nodes: every command has exactly one outcome, whatever happens."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from typing import Any

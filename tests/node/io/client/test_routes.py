@@ -1,7 +1,5 @@
 """Tests of the routes on which the real client reaches the leader of simulated nodes."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Awaitable, Callable
 from random import Random

@@ -1,7 +1,5 @@
 """Tests of a client whose scripted nodes are slow: its waits grow and shrink, and it makes few copies of what is merely slow."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

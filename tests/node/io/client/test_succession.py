@@ -1,7 +1,5 @@
 """Tests of how a client follows the committee of a BFT cluster."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the client with real sockets and mutual TLS, and of the blocking client."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

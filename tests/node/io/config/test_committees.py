@@ -1,7 +1,5 @@
 """The folder in which nodes and clients keep the committees of a BFT cluster."""
 
-from __future__ import annotations
-
 import pytest
 from handovers import key_of, lineage_of
 

@@ -1,7 +1,5 @@
 """Tests of a node's configuration: how it is read, and that all mistakes are reported at once."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import tomllib

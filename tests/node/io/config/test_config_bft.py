@@ -1,7 +1,5 @@
 """Tests of the configuration of a BFT node: keys and committee."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

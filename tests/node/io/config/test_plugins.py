@@ -1,7 +1,5 @@
 """Tests of protocols and state machines that are not part of this project: how they are found, checked and configured."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Tests of the warnings about the voters of a Raft cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from consensus.raft.membership import read_texts

@@ -1,7 +1,5 @@
 """Restarts without a reboot after a failed fsync, on a real ext4 whose backing store runs out of space, as thin storage can."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

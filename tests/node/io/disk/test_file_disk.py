@@ -1,7 +1,5 @@
 """Tests of `FileDisk` beyond the conformance tests: locks, errors of the kernel, threads, durability marks and the power trap."""
 
-from __future__ import annotations
-
 import errno
 import os
 import queue

@@ -1,7 +1,5 @@
 """A data folder is read while its node appends, compacts and frees files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import closing

@@ -2,8 +2,6 @@
 
 A drill cannot show this: its power cuts believe the node's own record of what it has synced."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import math

@@ -1,7 +1,5 @@
 """Tests of the parts of the HTTP server that do not depend on the model: health checks, limits and errors."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

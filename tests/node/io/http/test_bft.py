@@ -1,8 +1,6 @@
 """Tests of the HTTP interface of a BFT node: it says that each answer comes from a single node, and it serves proofs of final
 entries."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

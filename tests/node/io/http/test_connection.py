@@ -1,7 +1,5 @@
 """Tests of how HTTP requests are read from a connection, in whatever pieces the bytes arrive."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import select

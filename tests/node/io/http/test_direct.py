@@ -1,7 +1,5 @@
 """Rank requests that are answered without a task get the same response as from their handler, or are left to it."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 """Tests that the popular items of an overloaded node respect hidden and deleted items and dislikes, with a real model. They come
 from the HTTP server's list, or from the replica (`RankingMachine.cheaper`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Damaged requests, from the bytes of a connection to a real state machine, get a response or a clear refusal."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import struct

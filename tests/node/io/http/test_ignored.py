@@ -1,7 +1,5 @@
 """Parameters in a URL that its route does not use are reported, and not refused."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

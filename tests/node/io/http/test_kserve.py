@@ -1,7 +1,5 @@
 """Tests with the unmodified client of KServe. It gets an environment of its own, because it needs an older Python."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of the HTTP server with real sockets: start, shutdown, allowed addresses, TLS, too slow or too many clients."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

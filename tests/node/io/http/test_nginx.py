@@ -1,7 +1,5 @@
 """Runs the configuration of docs/how-to/use-http.md in a real nginx. Only its addresses are changed."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -1,7 +1,5 @@
 """Tests that /openapi.json describes the API of a node correctly."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests which requests are rejected because they may come from a foreign web page or are meant for another host."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.io.http.origin import Foreign, Origins

@@ -1,7 +1,5 @@
 """Tests that an overloaded node limits the rank requests that it handles at once, and answers the others with popular items."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import socket

@@ -1,7 +1,5 @@
 """Tests which requests the HTTP server handles first when there are more than it can handle at once."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

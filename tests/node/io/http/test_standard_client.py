@@ -1,7 +1,5 @@
 """Tests with the unmodified client `tritonclient`, which speaks to a node over a real connection."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """Tests of tensors in requests and responses: binary data, text ids, shapes."""
 
-from __future__ import annotations
-
 import json
 import struct
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the HTTP parser, which accepts only requests that every other parser would read alike, and of compression."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import tracemalloc

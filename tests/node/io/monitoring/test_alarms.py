@@ -1,7 +1,5 @@
 """Tests of alarms: each is raised in time and only when it should be, in Prometheus and in drills alike."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tests of a node's metrics for Prometheus."""
 
-from __future__ import annotations
-
 import re
 import threading
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Tests the documented set-up with a real Prometheus that watches a deployed cluster. With `pytest -s`, it prints the delays that
 docs/reference/benchmarks.md quotes."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Clients that send many wrong requests are slowed down."""
 
-from __future__ import annotations
-
 import trio
 from incoming_bench import CLIENT, IncomingBench
 from trio.testing import MockClock

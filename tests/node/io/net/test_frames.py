@@ -1,7 +1,5 @@
 """Tests of frames, send queues and mutual TLS: what is accepted, what is refused, and the error messages."""
 
-from __future__ import annotations
-
 import itertools
 import ssl
 import struct

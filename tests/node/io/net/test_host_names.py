@@ -1,7 +1,5 @@
 """Tests of connections to host names while name servers are slow or down."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Tests how many client requests the node's main loop handles in one turn, and from which clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import trio

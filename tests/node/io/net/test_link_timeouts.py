@@ -1,7 +1,5 @@
 """Tests that a link connects however slow it is, and soon after its node has power again."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the shared memory budget of all connections: at the limit, work is refused and the largest user is dropped."""
 
-from __future__ import annotations
-
 from consensus.raft.progress import MAX_APPEND_BYTES
 from node.io.net.memory import CONNECTION_BYTES, MUCH_BYTES, Account, Memory
 

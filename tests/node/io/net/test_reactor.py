@@ -1,8 +1,6 @@
 """Tests of a node's main loop: what ends its waits, how it reads and sends without waiting, and how trio runs as
 its guest."""
 
-from __future__ import annotations
-
 import os
 import select
 import ssl

@@ -1,7 +1,5 @@
 """Tests of a cluster's certificate authority: which certificates it creates, which are rejected, and the error messages."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Tests real nodes while their certificates expire, are renewed and are revoked."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import shutil

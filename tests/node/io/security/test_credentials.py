@@ -1,7 +1,5 @@
 """Tests, with real TLS handshakes, of which certificates are accepted and of how changed files affect open connections."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The key exchange of TLS connections uses one curve, whatever the settings of the system prefer."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that keys are saved completely or not at all, and that signatures are verified without errors, whatever the bytes are."""
 
-from __future__ import annotations
-
 import errno
 import os
 from hashlib import sha512

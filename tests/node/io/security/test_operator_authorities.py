@@ -1,8 +1,6 @@
 """Tests that the authority of one operator cannot issue the identity of another operator's node or clients. Each case is a real
 TLS handshake, in memory."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 

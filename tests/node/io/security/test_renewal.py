@@ -1,7 +1,5 @@
 """Tests of renewing certificates in place: what changes, what stays the same, and what a power cut leaves behind."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from pathlib import Path

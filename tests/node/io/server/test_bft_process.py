@@ -1,8 +1,6 @@
 """Tests a BFT cluster of four real processes: it works while one node is silent, and committed entries survive when all processes
 are killed."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests of the log levels of a replica's events."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

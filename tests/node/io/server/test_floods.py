@@ -1,7 +1,5 @@
 """Tests real nodes with clients that flood them, never read, or lie: other clients are still served, and memory stays limited."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of writes through a follower on real nodes, and of their queue at the leader."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import time

@@ -1,7 +1,5 @@
 """Tests of the key-value store over HTTP, with the processes of a Raft or BFT cluster and the default limits."""
 
-from __future__ import annotations
-
 import http.client
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

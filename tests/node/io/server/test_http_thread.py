@@ -1,7 +1,5 @@
 """Tests of a node's HTTP thread, with a complete node inside the test process."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import http.client

@@ -1,8 +1,6 @@
 """Tests of the clients with which a node submits the writes that it receives over HTTP: each caller has its own client, their
 number is limited, and idle ones are closed."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any

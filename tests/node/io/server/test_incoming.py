@@ -1,7 +1,5 @@
 """Tests of incoming connections: how they are accepted and closed, and that none of them can harm the node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the limits for incoming connections: how many there may be, and how much memory each may take."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of lanes (queues of disk jobs): order, merging of jobs, failures, and shutdown without waiting for a disk that hangs."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Tests of what a node does about its host: signals of log rotation, few file descriptors, a data folder in memory."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 import signal

@@ -1,7 +1,5 @@
 """Tests a node as a process with real sockets, disks and signals, and that no client can stop it."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import signal

@@ -1,7 +1,5 @@
 """Tests the errors that keep a node's process from starting. Each has a clear message, and the exit code is 2."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import socket

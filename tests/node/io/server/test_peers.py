@@ -1,8 +1,6 @@
 """Tests of connections to peers: they are reopened, closed when the peer is silent, limited in memory, and independent of each
 other."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests of the finality proofs that a node builds from the blocks of its BFT core."""
 
-from __future__ import annotations
-
 import pytest
 from bft_solo import Solo
 

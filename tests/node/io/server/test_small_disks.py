@@ -1,7 +1,5 @@
 """Tests three real nodes on file systems of 60 MB that another program fills completely. Needs the permission to mount."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A node asks for short time slices and keeps its priority. It keeps freed memory for the next log entry."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Tests that a node outside its cluster does not report itself ready, and that a member without a quorum still does."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from datetime import UTC, datetime

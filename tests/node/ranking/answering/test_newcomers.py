@@ -1,7 +1,5 @@
 """Tests of the places that a ranking reserves for new items."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Tests that answers to SIMILAR do not come from the random factors with which items are created."""
 
-from __future__ import annotations
-
 import pytest
 from ranking_calls import do, listing, model, observe, ranking
 

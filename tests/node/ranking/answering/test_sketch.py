@@ -1,7 +1,5 @@
 """Tests that a ranking with the sketch of a catalogue is the plain one, bit for bit, and that its bounds hold."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -1,8 +1,6 @@
 """Tests of the model's compiled loops: loaded without a compiler, cached on disk, and called with the array types they were
 compiled for."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import subprocess
 import sys

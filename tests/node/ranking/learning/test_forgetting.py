@@ -1,7 +1,5 @@
 """With the setting `forgetting`, the neighbours of items fade as fast as popularity moves."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgpack

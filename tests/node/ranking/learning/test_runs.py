@@ -1,7 +1,5 @@
 """Tests that short OBSERVE commands, which a machine admits together, have the effect that they have one by one."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the observation behind the alarm ItemsSurge."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Tests that an invalid snapshot is rejected and leaves the old state unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """With the setting `expire`, a full model drops its idlest users and items."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

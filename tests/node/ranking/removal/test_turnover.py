@@ -1,7 +1,5 @@
 """With the rules 3, removed users and items count for nothing, and new ones get their rows without inheriting anything."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

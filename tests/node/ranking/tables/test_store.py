@@ -1,7 +1,5 @@
 """Tests that digests, snapshots and versions show the state of their moment, however far the work on them has come."""
 
-from __future__ import annotations
-
 import gc
 import random
 import threading

@@ -1,7 +1,5 @@
 """Tests of the minimal gRPC client: the bytes that it sends, and how it reads a server's frames."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.bench.systems.etcd import linearizable_range, put

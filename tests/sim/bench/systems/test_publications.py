@@ -1,7 +1,5 @@
 """Tests of the load client for NATS: the bytes that it sends, and how it reads a server's replies."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.bench.systems.nats import Publications

@@ -1,7 +1,5 @@
 """Tests that the log of a plugin protocol is read from what its nodes have applied."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from consensus.core import encode_entry

@@ -1,7 +1,5 @@
 """Audits of the journals of a BFT cluster whose committee changes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests how the log is read from BFT journals: all entries that certificates commit, and no others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

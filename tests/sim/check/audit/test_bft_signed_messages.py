@@ -1,8 +1,6 @@
 """Tests of the check for contradictions in what honest nodes have signed: two votes in a round, a vote after a timeout, forged
 signatures, and messages that were never recorded."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

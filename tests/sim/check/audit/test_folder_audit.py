@@ -1,7 +1,5 @@
 """Tests of the audit that compares the logs in the data folders of all nodes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

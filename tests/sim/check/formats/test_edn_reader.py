@@ -1,7 +1,5 @@
 """Tests of the reader for EDN, the notation of Clojure, in which Jepsen writes histories."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

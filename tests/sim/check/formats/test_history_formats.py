@@ -1,7 +1,5 @@
 """Tests of the formats of histories: Jepsen's log, EDN, JSON lines, and this project's own format."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Histories as Jepsen writes them and people save them, and damaged ones."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import lzma

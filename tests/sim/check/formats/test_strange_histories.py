@@ -1,7 +1,5 @@
 """Tests with histories that were once read wrongly: refused, mistaken for another format, or ignored without a message."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

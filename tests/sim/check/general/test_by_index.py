@@ -1,8 +1,6 @@
 """Compares the general checker, which searches for an order of the operations, with the one that uses the log indexes in the
 answers. The two share no code."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

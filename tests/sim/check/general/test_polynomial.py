@@ -1,7 +1,5 @@
 """Tests of the polynomial checks (`sim.check.general.unique`). They apply if each read shows which writes it saw."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests of the general checker: it searches for an order of the operations that explains all answers."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from itertools import count, pairwise

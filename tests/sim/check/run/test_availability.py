@@ -1,8 +1,6 @@
 """Tests of how long writes stop after a power cut, of progress during a fault and after it, and of the share of rank requests
 that are answered."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.check.history import Operation

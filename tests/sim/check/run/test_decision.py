@@ -1,7 +1,5 @@
 """Tests the catalogue of checks, the reasons, and the one function that makes a verdict of them."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """Tests of goodput: the share of rank requests in a history that were answered in time."""
 
-from __future__ import annotations
-
 from sim.check.history import Operation
 from sim.check.run.goodput import check_goodput, goodput
 from sim.check.verdict import Requirements

@@ -1,7 +1,5 @@
 """Tests of the check that the order of operations in the log agrees with real time."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Tests of the checks of what answers say about the age of their state, and of who uses a session."""
 
-from __future__ import annotations
-
 from sim.check.history import Operation
 from sim.check.run.claims import check_ages_true, check_bounded, check_sessions, check_tiers
 

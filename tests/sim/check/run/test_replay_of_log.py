@@ -1,7 +1,5 @@
 """Tests of the check that replays the log and compares it with what clients were told."""
 
-from __future__ import annotations
-
 from node.state.blocks import commands_group
 from sim.check.run.acknowledged_writes import Replay, replay_history
 

@@ -1,7 +1,5 @@
 """Tests of the check that alarms come before users are affected."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sim.check.history import Operation

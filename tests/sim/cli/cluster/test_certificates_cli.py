@@ -1,7 +1,5 @@
 """Tests of `scripts/cluster.py certificates`: list, renew, revoke. No node runs; the commands only read and write files."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests of scripts/cluster.py. Simple substitute processes replace the nodes where no real ones are needed."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

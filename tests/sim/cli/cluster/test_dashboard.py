@@ -1,7 +1,5 @@
 """Tests what `cluster.py top` shows."""
 
-from __future__ import annotations
-
 import io
 
 from node.admin.console import Console

@@ -1,7 +1,5 @@
 """Tests of `scripts/cluster.py deploy`: the files that it makes, and nodes that run with nothing else."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests the commands of `cluster` and `model` on deployed clusters, whose nodes run on loopback addresses."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Tests of `ridethrough model evaluate`."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

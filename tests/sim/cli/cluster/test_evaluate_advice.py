@@ -1,7 +1,5 @@
 """Tests of the verdict of `ridethrough model evaluate`, and of the settings that it advises."""
 
-from __future__ import annotations
-
 import json
 import random
 import shlex

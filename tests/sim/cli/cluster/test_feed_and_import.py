@@ -1,7 +1,5 @@
 """Tests of the typed clients, the import and the export, with a cluster of real nodes in three power domains."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import io

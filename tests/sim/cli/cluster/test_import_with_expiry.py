@@ -1,7 +1,5 @@
 """Tests that `import` and `load` give a model whose ids expire all that a client could give it, with a real node."""
 
-from __future__ import annotations
-
 import csv
 import json
 

@@ -1,7 +1,5 @@
 """Tests of managing the model on the command line, over HTTP and with a feed, with real nodes."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Tests of the commands that change the members of a running local cluster, when something goes wrong."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

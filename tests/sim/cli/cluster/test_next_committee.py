@@ -1,7 +1,5 @@
 """The files with which a deployed BFT cluster changes its members, and what is refused before any node is asked."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests of the files that `keys`, `committee` and `deploy` make for a BFT cluster, and of their errors."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests of what `status` prints: tables with complete rows in a terminal of any width, and the notes below them."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What `deploy` and `recover` tell an operator about a committee's file whose author has changed it for all of them."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

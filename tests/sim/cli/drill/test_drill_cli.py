@@ -1,8 +1,6 @@
 """Tests of the drill's command line: runs that pass, a void run (in which a required fault had no effect), and invalid input. No
 process may be left behind."""
 
-from __future__ import annotations
-
 import errno
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of what a drill prints at its end."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import Any
 

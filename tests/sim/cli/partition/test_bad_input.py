@@ -1,8 +1,6 @@
 """Tests of scripts/partition.py with damaged, too large or endless input, and with output folders that cannot be written. Each
 must give a message and an exit code."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests of scripts/partition.py: exit codes, --json, replay in new processes, shrinking, interruption."""
 
-from __future__ import annotations
-
 import csv
 import json
 import os

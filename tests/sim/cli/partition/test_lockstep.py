@@ -1,8 +1,6 @@
 """Tests of `partition.py twins` and `partition.py byzzfuzz`: their output, the options that they refuse, and replay of what they
 find."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

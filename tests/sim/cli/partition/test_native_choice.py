@@ -1,7 +1,5 @@
 """Tests of the choice by command line whether compiled modules are used, and whether they are compiled first."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests `drill explore`: its schedules, its shrinking, and that it resumes."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Tests damage to the files of another program, and what a drill demands after it."""
 
-from __future__ import annotations
-
 import os
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests the steps of a system's operator in whole drills. The nodes only sleep; the client keeps their values."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests the reading back at the end of a drill of another system, on a virtual clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import SimpleNamespace

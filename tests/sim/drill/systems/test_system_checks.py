@@ -1,7 +1,5 @@
 """Tests the checks of a drill of another system on small histories: each passes only where it could have failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests the parts of a drill of another system that need no process: the fit of scenarios, and the calls."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any

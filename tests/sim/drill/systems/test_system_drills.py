@@ -1,7 +1,5 @@
 """Tests whole drills of other systems, with short scenarios."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The debugger understands its commands, and explains what is wrong with others."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.explore.debug.language import (

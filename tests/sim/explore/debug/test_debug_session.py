@@ -1,7 +1,5 @@
 """The debugger stops a run where it is asked to, shows what is there, and does not change the run."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

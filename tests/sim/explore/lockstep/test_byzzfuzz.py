@@ -1,7 +1,5 @@
 """Tests of ByzzFuzz: in a few rounds, one node sends changed messages to some receivers, with its own signature."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """Tests of Twins, which runs some BFT nodes twice with the same key: the project's core passes all scenarios that are tried, and
 cores with planted bugs fail."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the numbering of Twins' scenarios: exact totals, every scenario occurs once, and symmetric ones share a number."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

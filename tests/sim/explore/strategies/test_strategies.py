@@ -1,8 +1,6 @@
 """Tests of the Hypothesis strategies for simulated clusters: they draw valid plans, Raft passes them, and planted bugs are found
 and shrunk."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections import Counter

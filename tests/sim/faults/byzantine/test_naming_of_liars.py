@@ -1,8 +1,6 @@
 """Tests how users name Byzantine nodes: by number or name, with an existing strategy, and no more than the committee
 tolerates."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.faults.byzantine.client_lies import STRATEGIES

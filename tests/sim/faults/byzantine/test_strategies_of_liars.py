@@ -1,8 +1,6 @@
 """Tests of Byzantine strategies: they sign only with their own key, never raise an exception, and depend only on their random
 stream."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from random import Random

@@ -1,7 +1,5 @@
 """Tests that each protection against overload helps by itself: without it, fewer users are served in the example scenario."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests when a cluster recovers from an overload, with and without each protection."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of when each part of a site's power supply has power. Times are in minutes."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.incidents.power.grid import FOREVER, Failure, Grid, GridError, Part, merged

@@ -1,7 +1,5 @@
 """Tests of the search for parts of the power supply that several nodes depend on, and for better placements of the nodes."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import combinations, product

@@ -1,7 +1,5 @@
 """A command that is killed at any step leaves files that work, and repeating it completes it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

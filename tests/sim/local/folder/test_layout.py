@@ -1,7 +1,5 @@
 """Tests of the folder of a local cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

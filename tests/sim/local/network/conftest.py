@@ -1,7 +1,5 @@
 """Fixtures for tests of the relay, which forwards the connections between local nodes."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator
 

@@ -1,8 +1,6 @@
 """Tests of links through network namespaces: which packets are dropped, what is counted, and what remains afterwards. Skipped
 where namespaces are not available."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

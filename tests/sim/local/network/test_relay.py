@@ -1,7 +1,5 @@
 """Tests of the relay's rules for domains without power. They are numbered as in `sim.local.network.relay`."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import signal

@@ -1,8 +1,6 @@
 """Tests of network faults at the relay: blocked, delayed and slow directions, and the counted effects of each fault (its
 `LinkFaultCounters`). The names of the tests refer to the numbered rules in `sim.local.network.relay`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Tests of the phases of a node's process, such as `starting`, `serving` and `dark` (without power)."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.local.folder.layout import LocalNode

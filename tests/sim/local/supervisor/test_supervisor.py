@@ -1,7 +1,5 @@
 """Tests of how the supervisor cuts and restores the power of real processes (standin.py instead of nodes)."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

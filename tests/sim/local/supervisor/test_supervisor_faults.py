@@ -1,7 +1,5 @@
 """Tests of the partitions and pauses that the supervisor, the process that runs a cluster's nodes, can cause."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the supervisor as a process of its own: start, requests, and that nothing is left behind."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

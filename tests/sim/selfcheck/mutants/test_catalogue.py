@@ -1,8 +1,6 @@
 """Tests of the mutants (copies of the source with one safeguard removed): they apply to the current source, and change nothing
 outside their process. A *focus* restricts which runs are drawn for a mutant."""
 
-from __future__ import annotations
-
 import ast
 import json
 import sys
@@ -168,7 +166,7 @@ def test_an_unknown_mutant_is_refused_with_the_nearest_name() -> None:
 )
 def test_a_users_mutant_may_name_a_file_by_its_path_in_an_earlier_release(file: str, module: str, tmp_path: Path) -> None:
     own = tmp_path / "mine.toml"
-    own.write_text(f"[[mutant]]\nname = 'a'\nremoves = 'b'\nfile = '{file}'\nold = 'from __future__'\nnew = '# gone'\n")
+    own.write_text(f"[[mutant]]\nname = 'a'\nremoves = 'b'\nfile = '{file}'\nold = 'from typing'\nnew = '# gone'\n")
 
     assert Finder(pick([str(own)])).modules == [module]
 

@@ -1,8 +1,6 @@
 """Tests of random mutants (copies of the source with one randomly chosen condition changed): a draw can be repeated, harmful
 changes are caught, harmless ones are told apart, and a mutant that hangs ends soon."""
 
-from __future__ import annotations
-
 import ast
 import json
 from collections import defaultdict

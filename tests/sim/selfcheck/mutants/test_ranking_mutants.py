@@ -2,8 +2,6 @@
 
 The campaigns of `.ci/run --long seeds` show that the unchanged source passes the same seeds."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.explore.request import Request

@@ -1,7 +1,5 @@
 """Tests that the table of mutants claims only what its runs have shown: whether the changed code ran, and after Ctrl-C."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

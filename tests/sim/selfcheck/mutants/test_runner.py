@@ -1,8 +1,6 @@
 """Runs some mutants in separate processes: easy ones are caught at once, the control passes, and a harness that detects nothing
 is reported."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of `partition.py sweep`, which tries every change of a condition with the unit tests."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 """Tests of the probes, which attack real nodes: they detect a mutant (a node without one safeguard) and accept the intact node,
 always end, and leave no process behind."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 

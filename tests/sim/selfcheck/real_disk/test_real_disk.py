@@ -1,8 +1,6 @@
 """Tests of the power cuts of a real file system. Most of them need no such file system: they check how disks are rebuilt from a
 recording, how losses are named, and that the simulated disk has them all."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests of virtual time, clocks, the power supply and random streams."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A node returns from a blackout with an older or a fresh disk, and the intact nodes with its entries return last."""
 
-from __future__ import annotations
-
 import pytest
 
 from consensus.bft.storage import rollback

@@ -1,7 +1,5 @@
 """Simulated runs in which a BFT committee changes. Mutants show that their oracles catch bugs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

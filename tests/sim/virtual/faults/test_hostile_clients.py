@@ -1,7 +1,5 @@
 """Tests of hostile clients in the simulator: every attack takes place, and harms no other client."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The fault that makes all messages of one node late."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.explore.swarm import Options, draw

@@ -1,7 +1,5 @@
 """The fault that starts a follower on an older copy of its disk, and the oracle for the alarms."""
 
-from __future__ import annotations
-
 import pytest
 
 from consensus.raft import records

@@ -1,7 +1,5 @@
 """Tests of what the ends of a simulated link learn while a long message passes a rate limit."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 from typing import Any

@@ -1,8 +1,6 @@
 """Tests of simulated links: delays, losses and cuts. Every link has normal delays and losses (its weather), and faults add
 more."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the narrow line that all connections of a simulated node share."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

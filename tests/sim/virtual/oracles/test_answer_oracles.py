@@ -1,7 +1,5 @@
 """Tests of the oracles for the time from a commit to its answer."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

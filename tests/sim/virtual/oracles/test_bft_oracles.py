@@ -1,8 +1,6 @@
 """Tests of the oracles of the BFT log. Each must report a violation, and accept correct behaviour
 that looks similar."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

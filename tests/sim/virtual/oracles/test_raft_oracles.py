@@ -1,7 +1,5 @@
 """Tests of the oracles for Raft. Each must report a violation, and accept correct behaviour that looks similar."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

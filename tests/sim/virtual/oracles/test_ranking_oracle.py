@@ -1,7 +1,5 @@
 """Tests of the seeds that run the ranking machine: which they are, what they send, and what their oracle finds."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the oracle for slow worlds, and of the plans that campaigns draw for it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the oracles for all protocols. Each must report a violation, and accept correct behaviour that looks similar."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from types import SimpleNamespace

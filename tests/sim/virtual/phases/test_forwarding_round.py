@@ -1,7 +1,5 @@
 """Tests that campaigns write through followers, and notice if that fails."""
 
-from __future__ import annotations
-
 import pytest
 
 from node.replica.tunnels import Forwarder

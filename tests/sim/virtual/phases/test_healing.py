@@ -1,7 +1,5 @@
 """Tests of the last parts of a simulated run, in which everything is repaired and must then work."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

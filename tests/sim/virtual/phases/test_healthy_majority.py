@@ -1,7 +1,5 @@
 """Whole simulated nodes in situations in which a healthy majority must write."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

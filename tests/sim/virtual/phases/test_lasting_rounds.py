@@ -1,7 +1,5 @@
 """Rounds with lasting faults, and the rule by which the harness decides whether a quorum is possible."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Runs of the ranking machine with the project's client share one feed, and cut a majority right after one of its writes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that replicas of the ranking machine agree under faults, across the switch to model 2 and with all its commands."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the ranking model's routes: queries to the replica, commands, and a response for each possible outcome."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the key-value store over HTTP: the defaults of reads, keys with slashes, conditional requests, and limits."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from hashlib import sha256

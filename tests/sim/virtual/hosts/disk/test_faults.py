@@ -1,7 +1,5 @@
 """Tests of each fault of a simulated disk: what it does, what it never does and what it counts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of how a journal recovers from disk faults: a full disk, a failed fsync, a wiped disk."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

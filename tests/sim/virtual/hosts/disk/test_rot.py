@@ -1,8 +1,6 @@
 """Tests of rot, which is damage to synced bytes: recovery detects it, except in the *window*, the newest batches of the journal
 (docs/explanation/durability.md)."""
 
-from __future__ import annotations
-
 import struct
 from collections import Counter
 from random import Random
