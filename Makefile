@@ -101,6 +101,9 @@ format: $(QUICK_TESTS) ## put the sources in form
 	$(BIN)/ruff format .
 
 BENCH := $(BIN)/python scripts/bench.py
+TOOLS := $(BIN)/python -m tests.tools
+# These benchmarks are only for this project, and so are no commands of `ridethrough bench`.
+BENCH_TOOLS := targets apply check
 BENCH_RESULTS := runs/bench$(if $(QUICK),-quick)
 BENCH_PAGE := $(if $(QUICK),$(BENCH_RESULTS)/reference,docs/reference)/benchmarks.md
 # Each of these commands writes its own section of the page.
@@ -117,7 +120,7 @@ OPTIONS_apply := --interactions 10000
 OPTIONS_check := --operations 10000 --budget 0.1
 endif
 # A part that fails does not keep the others from running; `report` names it at the end.
-part = echo "== $(1), from $$(date +%T)"; $(BENCH) $(1) $(2) || failed="$$failed $(1)";
+part = echo "== $(1), from $$(date +%T)"; $(if $(filter $(1),$(BENCH_TOOLS)),$(TOOLS),$(BENCH)) $(1) $(2) || failed="$$failed $(1)";
 report = test -z "$$failed" || { echo "these parts failed:$$failed"; exit 1; }
 
 bench: $(DRILLS) ## all benchmarks, beside etcd, NATS and PySyncObj where they are installed (about 40 minutes; QUICK=1: a trial of 5 minutes)
@@ -140,7 +143,7 @@ bench-sickness: $(DRILLS) ## the table of sick domains beside a dead one, with e
 bench-full: $(DRILLS) ## `targets` with 60 seconds for each load, and also with 5 and 7 nodes and small values (four hours; REPEAT=1: 50 minutes)
 	@mkdir -p $(BENCH_RESULTS)
 	-$(BIN)/python -m sim.native build
-	$(BENCH) targets --long --seconds 60 --repeat $(or $(REPEAT),5) --page $(BENCH_PAGE) --out $(BENCH_RESULTS)/targets.json
+	$(TOOLS) targets --long --seconds 60 --repeat $(or $(REPEAT),5) --page $(BENCH_PAGE) --out $(BENCH_RESULTS)/targets.json
 
 docs: $(DOCS) ## build the documentation as a site with search in build/docs; fails on a broken link
 	@rm -rf build/docs

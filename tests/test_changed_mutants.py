@@ -29,3 +29,11 @@ def test_a_changed_table_selects_the_mutants_that_it_defines():
 @pytest.mark.parametrize("file", ["README.md", "consensus/raft/extensions/leadership_transfer.py", TABLE])
 def test_other_files_select_no_mutant_of_the_bft_log(file):
     assert mutants_of([file], "bft") == []
+
+
+@pytest.mark.parametrize("file", ["node/io/disk/file_disk.py", "tests/tools/probes/mutants/4-disks.toml"])
+def test_the_mutants_of_the_probes_are_selected_in_the_same_way(file):
+    chosen = mutants_of([file], "probes")
+
+    assert "full-disk-is-a-broken-disk" in chosen
+    assert "web-pages-may-write" not in chosen

@@ -43,7 +43,7 @@ for tool in entries(main.sections):
     for command in ["", *entries(getattr(main.get_command(None, tool), "sections", {}))]:
         call(f"{tool} {command} --help", 0, "Usage")
 call("partition replay 1 --machine kv --nodes 3", 0, "PASSED")
-for line in ("cluster up", "drill run quick", "crash-test --system sqlite", "bench cluster"):
+for line in ("cluster up", "drill run quick", "crash-test --system sqlite", "bench throughput"):
     call(line, 2, "needs Linux")
 assert not os.path.exists("cache")
 assert "node.ranking.compiling.linked" not in sys.modules

@@ -9,26 +9,23 @@ from textwrap import fill
 from typing import Any, Final, cast
 
 from sim.bench import batches
-from sim.bench.machine import HostDescription
+from sim.bench.ratios import COMPETITORS, LoadRatios, beside_competitors, ratio_text
 from sim.bench.results import OUTAGE_GOES_ON, SHARES, BenchResult, Change, Figure, Group, Run, figures, name_of
 from sim.bench.sections import Conditions
 from sim.bench.statistics import Interval
-from sim.bench.targets import COMPETITORS, TARGETS, BftCost, LoadRatios, beside_competitors, ratio_text
 from sim.report import plots
 
 COLUMNS: Final = ("system", "load", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "gap ms", "failed", "client CPU", "nodes CPU")
 SPARE: Final = ("nodes CPU", "gap ms", "p99.9 ms", "failed", "client CPU")
 """Columns that are omitted if the terminal is too narrow."""
 FIGURES: Final = ("per_s", "p50_ms", "p99_ms", "p999_ms", "longest_gap_ms")
-TARGET_COLUMNS: Final = ("target", "measured", "wanted", "result")
 RATIO_COLUMNS: Final = ("system", "load", "divided by", "throughput", "median", "p99")
-BFT_COLUMNS: Final = (
-    "system", "load", "throughput / Raft's", "median / Raft's", "verifications an update", "limit/s", "throughput / limit",
-)  # fmt: skip
 CHANGE_COLUMNS: Final = ("system", "load", "figure", "change", "95 % interval", "")
 NOISE: Final = 0.1
 """The page contains a warning if other programs used more CPU cores than this."""
-_RATIOS: Final = ("per_s", "p50_ms", "p99_ms")
+RATIOS: Final = ("per_s", "p50_ms", "p99_ms")
+SPEED_SECTION: Final = "throughput and latency"
+"""The name in the markers around the part of a page that has the speed of Raft and BFT."""
 
 
 def shown(interval: Interval) -> str:
@@ -88,7 +85,8 @@ def _outdated(run: Run) -> bool:
     return run.system == "etcd" and [int(part) for part in re.findall(r"\d+", run.version)[:2]] < [3, 5]
 
 
-def _named(group: Group) -> dict[str, Any]:
+def group_json(group: Group) -> dict[str, Any]:
+    """Returns the keys that say in JSON which system and load a figure is of."""
     return dict(zip(("system", "nodes", "value_bytes", "load"), group, strict=True))
 
 
@@ -96,7 +94,7 @@ def summary(runs: Sequence[Run]) -> list[dict[str, Any]]:
     """Returns the means of all loads with their confidence intervals, for JSON."""
     return [
         {
-            **_named(figure.runs[0].group),
+            **group_json(figure.runs[0].group),
             "repetitions": len(figure.runs),
             **{name: figure.interval(name).as_json() for name in FIGURES},
         }
@@ -117,15 +115,10 @@ def change_rows(changes: Sequence[Change]) -> list[tuple[str, ...]]:
     ]  # fmt: skip
 
 
-def limits(runs: Sequence[Run], machine: HostDescription) -> list[str]:
-    """Returns one line for each missed target: what limits the figure. `machine`: see `sim.bench.machine.describe_machine`."""
-    return [f"{target.text}: {limit}" for target in TARGETS if (limit := target.limit(runs, machine["cores"]))]
-
-
 def ratio_rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
     """Returns one row of `RATIO_COLUMNS` for each of our figures and each competitor."""
     return [
-        (name_of(one.own), one.own[3], _other(one), *(ratio_text(getattr(one, name)) for name in _RATIOS))
+        (name_of(one.own), one.own[3], _other(one), *(ratio_text(getattr(one, name)) for name in RATIOS))
         for one in beside_competitors(runs)
     ]
 
@@ -136,39 +129,11 @@ def _other(one: LoadRatios) -> str:
 
 def ratio_json(one: LoadRatios) -> dict[str, Any]:
     return {
-        **_named(one.own),
+        **group_json(one.own),
         "beside": one.other[0],
         "batch_sizes": list(one.batch_sizes),
-        **{name: getattr(one, name).as_json() for name in _RATIOS},
+        **{name: getattr(one, name).as_json() for name in RATIOS},
     }
-
-
-def bft_row(cost: BftCost) -> tuple[str, ...]:
-    """Returns a row of `BFT_COLUMNS`."""
-    raft = (ratio_text(cost.raft.per_s), ratio_text(cost.raft.p50_ms)) if cost.raft else ("-", "-")
-    return (
-        name_of(cost.group),
-        cost.group[3],
-        *raft,
-        f"{cost.verifications:.3g}",
-        f"{cost.limit_per_s:,.0f}",
-        ratio_text(cost.share),
-    )
-
-
-def bft_json(cost: BftCost) -> dict[str, Any]:
-    return {
-        **_named(cost.group),
-        "raft": {name: getattr(cost.raft, name).as_json() for name in _RATIOS} if cost.raft else None,
-        "verifications_per_update": round(cost.verifications, 4),
-        "limit_per_s": round(cost.limit_per_s),
-        "share_of_limit": cost.share.as_json(),
-    }
-
-
-def target_rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
-    """Returns one row of `TARGET_COLUMNS` for each target."""
-    return [(target.text, *target.verdict(runs)) for target in TARGETS]
 
 
 def settings_text(settings: Mapping[str, object]) -> str:
@@ -196,10 +161,6 @@ def caption(result: BenchResult, runs: Sequence[Run]) -> str:
     )
 
 
-_WHOLE_PAGE: Final = "# Benchmarks\n\n`make bench` measures these figures and writes this page."
-"""The beginning of a page that an earlier release wrote, without markers. It contains nothing else, so it is replaced."""
-
-
 def has_section(path: Path, tool: str) -> bool:
     """Returns whether `tool` has written to the page at `path`. Raises like `with_section`."""
     return path.is_file() and _markers(tool)[0] in path.read_text(encoding="utf-8")
@@ -215,7 +176,7 @@ def with_section(path: Path, tool: str, section: str) -> str:
     markers are not one pair."""
     begin, end = _markers(tool)
     text = path.read_text(encoding="utf-8") if path.is_file() else ""
-    if not text.strip() or text.startswith(_WHOLE_PAGE):
+    if not text.strip():
         text = "# Benchmarks"
     if begin not in text and end not in text:
         text = f"{text.rstrip()}\n\n{begin}\n{end}\n"

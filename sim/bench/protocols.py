@@ -14,10 +14,10 @@ from node.io.config.config import RAFT
 from sim.bench import sections
 from sim.bench.loads import Load
 from sim.bench.page import shown
+from sim.bench.ratios import ratio_of
 from sim.bench.results import Run
 from sim.bench.sections import Conditions
 from sim.bench.statistics import Interval, mean_interval
-from sim.bench.targets import ratio_of
 from sim.bench.wan.results import WanRun
 from sim.report import plots
 

@@ -100,12 +100,9 @@ class BenchResult(TypedDict):
     missing: dict[str, str]
     problems: list[str]
     simulated: NotRequired[list[dict[str, Any]]]
-    """From `scale`: the fields of each `sim.bench.scale.Scale`."""
-    targets: NotRequired[list[dict[str, str]]]
+    """From `throughput --simulated-nodes`: the fields of each `sim.bench.scale.Scale`."""
     ratios: NotRequired[list[dict[str, Any]]]
     """Our figures divided by those of each competitor."""
-    bft: NotRequired[list[dict[str, Any]]]
-    """From `targets`: BFT beside Raft, and beside its signature verifications."""
     batch_trials: NotRequired[list[dict[str, Any]]]
     """The fields of each `sim.bench.batches.Trial`."""
     warnings: NotRequired[list[str]]

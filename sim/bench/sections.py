@@ -11,8 +11,8 @@ from typing import Final
 from node import escape
 from node.wording import counted, duration
 from sim.bench.machine import HostDescription
+from sim.bench.ratios import ratio_text
 from sim.bench.statistics import Interval
-from sim.bench.targets import ratio_text
 
 DASH: Final = "-"
 """Replaces a figure that is too uncertain."""

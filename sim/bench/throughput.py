@@ -61,8 +61,6 @@ class Results:
     """Competitor that is not installed, or what one does not offer -> a text that says so."""
     machines: dict[str, HostDescription] = field(default_factory=dict)
     """Name of a machine that has measured -> its description (`describe_machine`)."""
-    stopped: dict[tuple[str, int, int, str], str] = field(default_factory=dict)
-    """`Run.group` -> the node that was stopped during its latest repetition; empty if none was."""
     trials: list[Trial] = field(default_factory=list)
 
     def add(self, other: Results) -> None:
@@ -70,7 +68,6 @@ class Results:
         self.runs += other.runs
         self.problems += other.problems
         self.trials += other.trials
-        self.stopped |= other.stopped
         self.missing = other.missing | self.missing
         for name, description in other.machines.items():
             self.machines.setdefault(name, description)
@@ -163,7 +160,6 @@ def _measure_one(
                 try:
                     measured = system.measure(load, min(2.0, seconds / 3), seconds)
                     results.runs.append(summarise(setting, load, repetition, seconds, measured))
-                    results.stopped[results.runs[-1].group] = measured.stopped
                 except NotOffered as error:
                     results.missing[f"{name}, {load}"] = f"{name} was not run with {load}: {error}"
                 except BenchError as error:

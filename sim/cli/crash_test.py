@@ -1,4 +1,4 @@
-"""The command `ridethrough crash-test`. `ridethrough partition disk` accepts its options, too."""
+"""The command `ridethrough crash-test`."""
 
 import math
 import sys
@@ -113,14 +113,14 @@ def main(as_json: bool, **options: Any) -> None:
     plugins.search_current_folder()
     command_line.interrupt_on_sigterm()
     try:
-        crash_test_and_exit(TOOL, as_json, **options)
+        _test_and_exit(as_json, **options)
     except OSError as error:
         # A traceback would end with 1, which means that the program has failed.
         command_line.fail(TOOL, BAD_INPUT, str(error), as_json)
 
 
-def crash_test_and_exit(tool: str, as_json: bool, system: str | None, **options: Any) -> NoReturn:
-    """Run a crash test and print its result. `tool` begins error messages. `options`: those of `main`, None if not given."""
+def _test_and_exit(as_json: bool, system: str | None, **options: Any) -> NoReturn:
+    """Run a crash test and print its result. `options`: those of `main`, None if not given."""
     began, last = time.perf_counter(), -math.inf
 
     def progress(message: str) -> None:
@@ -133,7 +133,7 @@ def crash_test_and_exit(tool: str, as_json: bool, system: str | None, **options:
     try:
         result = crash.run_crash_test(system, progress=progress, **given)
     except CrashTestError as error:
-        command_line.fail(tool, BAD_INPUT, str(error), as_json)
+        command_line.fail(TOOL, BAD_INPUT, str(error), as_json)
     except CrashTestInterrupted as interrupt:
         result = interrupt.result
     for line in str(result).splitlines():

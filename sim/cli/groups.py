@@ -10,8 +10,6 @@ from click.shell_completion import CompletionItem
 
 from sim.linux import refusal, require_linux
 
-SELF_CHECKS: Final = "Check Ridethrough itself"
-"""The title of the section with the project's self-checks. It comes last."""
 POSIX_MODULES: Final = (
     "sim.cli.bench.",
     "sim.cli.cluster.",
@@ -19,8 +17,6 @@ POSIX_MODULES: Final = (
     "sim.cli.model.import_export",
     "sim.cli.model.manage",
     "sim.cli.model.rank",
-    "sim.cli.partition.disk",
-    "sim.cli.partition.sweep",
 )
 """How the modules of the commands for real processes begin. Windows cannot import them."""
 

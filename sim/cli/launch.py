@@ -124,9 +124,7 @@ def _load(tool: str, words: list[str]) -> ModuleType:
     elif tool == "bench" and words[:1] not in (["sickness"], ["slowness"]):  # their world cannot inherit from a compiled class
         from sim import native
 
-        modules = native.use()
-        if modules != native.NATIVE and words[:1] == ["check"]:
-            echo(f"bench: {modules}", err=True)
+        native.use()
     with _ended_by_ctrl_c():
         return importlib.import_module(TOOLS[tool].module)
 

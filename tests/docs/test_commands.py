@@ -22,8 +22,8 @@ from sim.foreign.recorded_disk.device import Unsupported, mke2fs
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 
-STEPS: Final = {page: list(steps(page)) for page in PAGES}
-COMMANDS: Final = {page: [command for step in STEPS[page] for command in step.commands] for page in PAGES if STEPS[page]}
+STEPS: Final = {page: list(steps(page)) for page in (*PAGES, ROOT / "tests/tools/README.md")}
+COMMANDS: Final = {page: [command for step in STEPS[page] for command in step.commands] for page in STEPS if STEPS[page]}
 
 # The keys of all tables are expressions that are searched in a command.
 
@@ -63,17 +63,17 @@ SMALLER: Final = {
     r"partition exhaust$": r"\g<0> elections",
     r"partition mutants --protocol raft$": r"\g<0> --only votes-twice --stop 1",
     r"partition mutants --only read-before-first-commit$": r"\g<0> --stop 1",
-    r"partition mutants --protocol local$": r"\g<0> --only strangers-keep-their-places",
-    r"partition mutants --random 20": "partition mutants --random 1 --seeds 4",
+    r"tools probe-mutants$": r"\g<0> strangers-keep-their-places",
+    r"random-mutants 20": "random-mutants 1 --seeds 4",
     r"(crash-test --system \S+ --cuts) 100": r"\1 10 --seconds 1",
-    r"bench (throughput|failover|targets).*": r"\g<0> --seconds 1 --repeat 1",
+    r"(bench (throughput|failover)|tools targets).*": r"\g<0> --seconds 1 --repeat 1",
     r"bench protocols.*": r"\g<0> --seconds 1.5 --repeat 1",
     r"bench wan.*": r"\g<0> --seconds 2 --repeat 1",
     r"bench learn$": r"\g<0> --users 3000 --items 1000 --batch 256 --seconds 0.5 --repeat 1",
     r"bench serve$": r"\g<0> --items 1000 --rate 200 --seconds 0.5 --repeat 1",
-    r"bench apply$": r"\g<0> --interactions 10000",
+    r"tools apply$": r"\g<0> --interactions 10000",
     r"bench size$": r"\g<0> --users 3000 --items 1000 --seconds 0.5",
-    r"bench check$": r"\g<0> --operations 10000",
+    r"tools check$": r"\g<0> --operations 10000",
     r"bench soak --minutes 60": "bench soak --minutes 0.5 --cut-every 5",
     r"cat /dev/zero > (\S+);": r"head -c 61M /dev/zero > \1 || true;",
 }
@@ -112,7 +112,7 @@ EXIT_CODES: Final = {
     r"drill run \./void\.toml": (VOID,),
     r"explore .*--plugin my_bug": (1,),
     r"drill placement docs/examples/site\.toml": (1,),
-    r"(replay|debug) .*--mutant|selfcheck\.probes .*--mutant": (0, 1),  # the mutant may be noticed
+    r"(replay|debug) .*--mutant|tools probe .*--mutant": (0, 1),  # the mutant may be noticed
     r"bench soak": (0, 1),  # in half a minute, memory is still growing
     r"bench compare": (0, 1),  # one short run may be slower than another by chance
 }
@@ -141,7 +141,7 @@ def _cannot_mount() -> str:
 
 NEEDS: Final[dict[str, Callable[[], str]]] = {
     r"mount -t tmpfs": _cannot_mount,
-    r"partition disk|crash-test|test_toy": lambda: _refusal(mke2fs, Unsupported),
+    r"tools real-disk|crash-test|test_toy": lambda: _refusal(mke2fs, Unsupported),
     r"--links namespaces": lambda: _refusal(namespaces.check, LinksError),
     r"--peer \S*etcd": lambda: "" if shutil.which("etcd") else "etcd is not installed; on Debian: apt-get install etcd-server",
     r"--peer \S*pysyncobj": lambda: "" if importlib.util.find_spec("pysyncobj") else "the package pysyncobj is not installed",
@@ -151,7 +151,8 @@ NEEDS: Final[dict[str, Callable[[], str]]] = {
 """Commands that not every machine can run -> a function that returns what this machine lacks. Their whole step is left out."""
 
 ON_REAL_TIME: Final = re.compile(
-    r"^make .*(drill|bench)|ridethrough (drill run (?!.*--world virtual)|bench (?!reproduce)|partition mutants --protocol local)"
+    r"^make .*(drill|bench)|ridethrough (drill run (?!.*--world virtual)|bench (?!reproduce))"
+    r"|tests\.tools (probe-mutants|targets|apply|check)"
 )
 """Commands that time real nodes, and so need the machine alone."""
 

@@ -23,7 +23,9 @@ from sim.scenario.scenario import (
 )
 
 ROOT = Path(__file__).parents[2]
-BESIDE_DATA = [ROOT / "sim/selfcheck/mutants/tables/README.md", ROOT / "tests/mutants/equivalent/README.md"]
+BESIDE_DATA = [
+    ROOT / folder / "README.md" for folder in ("sim/selfcheck/mutants/tables", "tests/mutants/equivalent", "tests/tools")
+]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *BESIDE_DATA])
 NAMES = [str(page.relative_to(ROOT)) for page in PAGES]
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)

@@ -56,13 +56,13 @@ def test_each_figure_of_the_readme_stands_on_the_page() -> None:
 
 
 def test_each_section_names_a_command_that_repeats_its_figures() -> None:
-    command = re.compile(r"(`|```shell\n)(ridethrough|pytest) ")
+    command = re.compile(r"(`|```shell\n)(ridethrough|pytest|python -m tests\.tools) ")
     assert [anchor for anchor, text in sections(2).items() if not command.search(text)] == ["summary"]
 
 
 @pytest.mark.process
 def test_the_commands_in_the_text_are_accepted_by_their_parsers() -> None:
-    commands = re.findall(r"`(ridethrough [^`]*)`", PAGE)
+    commands = re.findall(r"`((?:ridethrough|python -m tests\.tools) [^`]*)`", PAGE)
     assert len(commands) > 5
     for command in commands:
         assert parse(command), command

@@ -159,9 +159,8 @@ def test_the_mutant_of_the_readme_fails(programs: Path, tmp_path: Path) -> None:
     assert shlex.split(replayed["replay"])[:2] == [str(programs / "ridethrough"), "partition"]
 
 
-@pytest.mark.parametrize("command", ["sweep", "mutants"])
-def test_what_needs_a_checkout_says_so(programs: Path, tmp_path: Path, command: str) -> None:
-    done = attempt(tmp_path, programs / "ridethrough", "partition", command)
+def test_what_needs_a_checkout_says_so(programs: Path, tmp_path: Path) -> None:
+    done = attempt(tmp_path, programs / "ridethrough", "partition", "mutants")
     assert done.returncode == 2
     assert "clone the repository" in done.stderr
 

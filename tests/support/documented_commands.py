@@ -28,6 +28,7 @@ from sim.cli.command_line import HELP
 from sim.cli.launch import TOOLS, ridethrough
 from sim.local.folder.layout import load
 from sim.local.supervisor.control import Control
+from tests.tools.__main__ import tools
 
 ROOT: Final = Path(__file__).parents[2]
 PAGES: Final = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -161,6 +162,8 @@ def _parse_one(words: Sequence[str]) -> bool:
             collect = [sys.executable, "-m", "pytest", "--collect-only", *arguments]
             done = subprocess.run(collect, cwd=ROOT, capture_output=True, text=True)
             assert done.returncode == 0, done.stdout + done.stderr
+        case "python", ["-m", "tests.tools", *rest]:
+            _parse_click(tools, "tests.tools", rest)
         case "python", ["-m", module, *rest] if module != "pytest":  # that is for the reader's own tests
             _parse_module(module, rest)
         case "ridethrough", [tool, *rest] if tool in TOOLS:

@@ -3,7 +3,7 @@
 import pytest
 from work import counting_lines
 
-from sim.bench.apply import measure_apply, run
+from tests.tools.benchmarks.apply import measure_apply, run
 
 
 @pytest.mark.medium
@@ -22,7 +22,9 @@ def test_the_rates_match_the_duration_and_the_digest_does_not_depend_on_the_grou
 def test_the_measured_time_is_that_of_the_compiled_loops(monkeypatch: pytest.MonkeyPatch) -> None:
     measure_apply(100, 4)  # loads the loops
     with counting_lines() as lines:
-        monkeypatch.setattr("sim.bench.apply.perf_counter_ns", lambda: 100 * lines.count)  # a line of Python takes 100 ns
+        monkeypatch.setattr(
+            "tests.tools.benchmarks.apply.perf_counter_ns", lambda: 100 * lines.count
+        )  # a line of Python takes 100 ns
         figures = measure_apply(400, 4)
     assert figures.interactions_per_second > 10_000
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sim.bench import check as bench
+from tests.tools.benchmarks import check as bench
 
 
 def test_a_generated_history_depends_only_on_the_seed_and_passes_the_check() -> None:

@@ -1,49 +1,79 @@
 """Tests of the probes, which attack real nodes: they detect a mutant (a node without one safeguard) and accept the intact node,
 always end, and leave no process behind."""
 
+import ast
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
 import trio
+from click.testing import CliRunner
 
+from sim.installation import ROOT
 from sim.local.process import is_alive
-from sim.selfcheck.mutants.catalogue import LOCAL, MutantError, load
-from sim.selfcheck.mutants.findings import as_json, markdown, text
-from sim.selfcheck.mutants.runner import attack, campaign
-from sim.selfcheck.probes.catalogue import PROBES, find
-from sim.selfcheck.probes.probe import Probe, ProbeError, Target, carry_out
+from sim.selfcheck.mutants.catalogue import mutate
+from tests.tools.probes import campaign
+from tests.tools.probes.campaign import Attack, attack
+from tests.tools.probes.catalogue import PROBES, find, load_mutants
+from tests.tools.probes.command import probe_mutants
+from tests.tools.probes.probe import Probe, ProbeError, Target, carry_out
 
-MUTANTS = load(LOCAL)
+MUTANTS = load_mutants()
 QUICK = "client-speaks-as-a-peer"
 
 
 def test_every_probe_has_a_mutant_and_says_what_it_requires() -> None:
-    assert {mutant.probe for mutant in MUTANTS.values()} == set(PROBES)
+    assert all(probe.mutants for probe in PROBES.values())
     assert all(probe.demands.endswith(".") for probe in PROBES.values())
     assert all(find(name).name == name for name in PROBES)
+
+
+def test_every_mutant_has_exactly_one_probe() -> None:
+    assert sorted(name for probe in PROBES.values() for name in probe.mutants) == sorted(MUTANTS)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("name", list(MUTANTS))
+def test_a_mutant_applies_to_the_current_source_and_compiles(name: str) -> None:
+    for file, text in mutate([MUTANTS[name]]).items():
+        original = ast.parse((ROOT / file).read_text())
+        assert ast.dump(ast.parse(text)) != ast.dump(original), "the mutant changes only comments or layout"
 
 
 def test_an_unknown_probe_is_refused_with_the_nearest_name() -> None:
     with pytest.raises(ProbeError, match="did you mean 'silent_strangers'"):
         find("silent_stranger")
-    with pytest.raises(MutantError, match="the control: no probe 'xyz'; known: "):
-        attack("xyz", [])
+    with pytest.raises(ProbeError, match="no probe 'xyz'; known: "):
+        attack("xyz")
 
 
 @pytest.mark.process
 def test_a_probe_detects_the_mutant_and_accepts_the_intact_node() -> None:
-    from sim.selfcheck.mutants.findings import Terms
+    done = CliRunner().invoke(probe_mutants, [QUICK])
 
-    table = campaign([QUICK], LOCAL, Terms(), 1)
-    (finding,) = table.findings
-    assert finding.caught, finding.message
-    assert [control.red for control in table.controls] == [[]]
-    assert table.green
-    assert "could send votes" in finding.message
-    assert as_json(table)["mutants"][0]["words"] == finding.message
-    assert text(table)[0].startswith(f"{QUICK} ")
-    assert markdown(table)[2].startswith(f"| `{QUICK}` | only a node's certificate speaks as a peer |")
+    mutant, control, verdict = done.stdout.splitlines()
+    assert mutant.split()[:2] == [QUICK, "caught"]
+    assert "could send votes" in mutant
+    assert control.endswith(": passed")
+    assert verdict.startswith("PASSED")
+    assert done.exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("with_mutant", "intact", "exit_code"),
+    [
+        pytest.param({}, {}, 1, id="missed"),
+        pytest.param({"error": "no port"}, {}, 4, id="not tested"),
+        pytest.param({"objection": "wrong"}, {"objection": "wrong"}, 1, id="control objects"),
+        pytest.param({"objection": "wrong"}, {"error": "no port"}, 1, id="control does not run"),
+    ],
+)
+def test_a_campaign_passes_only_if_the_probe_tells_the_mutant_from_intact_nodes(
+    monkeypatch: pytest.MonkeyPatch, with_mutant: dict[str, str], intact: dict[str, str], exit_code: int
+) -> None:
+    monkeypatch.setattr(campaign, "attack", lambda probe, mutant="": Attack(probe, mutant, **(with_mutant if mutant else intact)))
+
+    assert CliRunner().invoke(probe_mutants, [QUICK]).exit_code == exit_code
 
 
 def _probe(attack: Callable[[Target], Awaitable[str]], seconds: float = 30) -> Probe:
@@ -95,6 +125,6 @@ async def test_where_no_small_disk_can_be_mounted_a_probe_says_what_is_missing(m
         (["sh", "-c", "echo unshare failed >&2; exit 1"], "unshare failed"),
         (["no-such-command"], "no command unshare"),
     ):
-        monkeypatch.setattr("sim.selfcheck.probes.probe._OWN_MOUNTS", refusal)
+        monkeypatch.setattr("tests.tools.probes.probe._OWN_MOUNTS", refusal)
         with pytest.raises(ProbeError, match=rf"needs a small disk.*{words}.*Root is not needed"):
             await carry_out(Probe(never_asked, disk_mb=10))

@@ -5,20 +5,23 @@ import ast
 import json
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 from click.testing import CliRunner
 
-from sim.cli.partition.mutants import mutants
 from sim.installation import ROOT
-from sim.selfcheck.mutants import conditions, equivalent, random_changes
-from sim.selfcheck.mutants.catalogue import ANY, PROTOCOLS, MutantError, mutate, pick, random_change, show
-from sim.selfcheck.mutants.conditions import Change, in_source
-from sim.selfcheck.mutants.random_changes import Control, Draw, Fate, Results
+from sim.selfcheck.mutants.catalogue import PROTOCOLS, MutantError, focuses, mutate, pick, show
 from sim.selfcheck.mutants.runner import failing_test
 from sim.selfcheck.mutants.worker import Order, run_order
+from tests.tools.random_mutants import conditions, equivalent, mutants, random_changes
+from tests.tools.random_mutants.command import random_mutants
+from tests.tools.random_mutants.conditions import Change, in_source
+from tests.tools.random_mutants.mutants import random_change, random_mutant, save
+from tests.tools.random_mutants.random_changes import Control, Draw, Fate, Results
+from tests.tools.random_mutants.watching import run_watched
 
 pytestmark = pytest.mark.process
 
@@ -35,6 +38,11 @@ class Node:
             sometimes("a later term")
         return self.log_is_current()
 """
+
+
+@pytest.fixture(autouse=True)
+def own_folder(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mutants, "FOLDER", tmp_path_factory.mktemp("mutants"))
 
 
 def named(function: str, before: str, after: str) -> str:
@@ -85,8 +93,7 @@ def test_a_condition_whose_evaluation_may_do_more_matters_whatever_its_value_is(
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_random_mutant_changes_one_place_and_compiles(protocol: str) -> None:
-    for mutant in pick([f"random:{protocol}:5:{number}" for number in range(1, 31)], protocol):
-        assert mutant.purpose == ANY
+    for mutant in pick([save(random_mutant(f"random:{protocol}:5:{number}")) for number in range(1, 31)], protocol):
         ((file, text),) = mutate([mutant]).items()
         assert ast.dump(ast.parse(text)) != ast.dump(ast.parse((ROOT / file).read_text()))
         assert show(mutant).count("\n@@") == 1
@@ -110,9 +117,24 @@ def test_a_draw_repeats_exactly_and_does_not_depend_on_line_numbers(tmp_path: Pa
 def test_the_name_of_a_random_mutant_must_be_complete() -> None:
     for name in ("random:7:1", "random:raft:7", "random:raft:x:1", "random:raft:7:0", "random:raft:7:999999"):
         with pytest.raises(MutantError, match=r"random mutants are named random:PROTOCOL:DRAW:NUMBER|there are the numbers 1 to"):
-            pick([name])
-    with pytest.raises(MutantError, match="no mutant 'random:bft:1:1'"):
-        pick(["random:bft:1:1"], "raft")
+            random_mutant(name)
+
+
+def test_a_saved_mutant_is_the_same_change_for_the_product_and_has_its_focus() -> None:
+    mutant, focus = random_mutant("random:bft:1:1"), next(iter(focuses("bft")))
+
+    (saved,) = pick([save(mutant, focus)], "bft")
+
+    assert mutate([saved]) == mutate([mutant])
+    assert saved.focus == focus
+
+
+def test_the_lines_that_a_mutant_replaces_are_unique_without_the_empty_line_before_them() -> None:
+    source = "def vote(late):\n    late = late + 1\n\n    if late:\n        if late:\n            return 1\n"
+
+    old, _ = conditions.edit(source, in_source(source, "node.py")[0])
+
+    assert source.count(old.strip("\n")) == 1
 
 
 # ------------------------------------------------------------------------------------------------- runs
@@ -120,9 +142,10 @@ def test_the_name_of_a_random_mutant_must_be_complete() -> None:
 
 def test_a_watched_condition_reports_its_values_and_the_run_stays_the_same() -> None:
     names = [f"random:raft:0:{number}" for number in range(1, 21)]
-    plain, watched = (list(run_order(Order(protocol="raft", runs={"": [1]}, budget=60, watched=what))) for what in ([], names))
+    order = Order(protocol="raft", runs={"": [1]}, budget=60)
+    plain, watched = list(run_order(order)), list(run_watched(order, names))
     assert watched[0]["trace_hash"] == plain[0]["trace_hash"] != ""
-    assert plain[0]["values"] == []
+    assert "values" not in plain[0]
     changed = {(change.file, change.span) for change in map(random_change, names)}
     reported = {(file, tuple(span)) for file, span, _ in watched[0]["values"]}
     assert reported
@@ -133,19 +156,21 @@ def test_a_watched_condition_reports_its_values_and_the_run_stays_the_same() -> 
 def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
     enough = "quorum.is_quorum(self._state.log.membership.quorums, granted)"
     name = named("Election.has_majority", enough, f"not ({enough})")
-    (mutant,) = pick([name])
+    mutant = random_mutant(name)
     control = Control()
-    for row in run_order(Order(protocol="raft", runs={"": range(4)}, budget=60, watched=[name])):
+    for row in run_watched(Order(protocol="raft", runs={"": range(4)}, budget=60), [name]):
         control.take(row)
     fate = random_changes.run_mutant(mutant, Draw(protocol="raft", draw=0, count=1, seeds=4, scope_s=0), control)
     assert (fate.result, fate.by) == ("caught", "votes on disk")
-    assert fate.replay.endswith(f"--mutant {name}")
+    assert fate.replay.endswith(f"--mutant {save(mutant)}")
     assert fate.cpu_s > 0
 
 
 def test_a_mutant_that_hangs_ends_after_its_processor_time() -> None:
     name = named("written_bytes", "end > 0 and data.endswith(zeros, 0, end)", "True")
-    (row,) = run_order(Order(protocol="raft", mutants=[name], runs={"": range(9)}, stop=1, purpose=ANY, budget=60, timeout_s=2))
+    order = Order(protocol="raft", mutants=[save(random_mutant(name))], runs={"": range(9)}, budget=60, timeout_s=2)
+    with closing(run_order(order)) as found:
+        row = next(found)
     assert (row["outcome"], row["text"]) == ("hangs", "more than 2.0 s of CPU time")
     assert row["cpu_s"] < 4
 
@@ -193,19 +218,19 @@ def test_survivors_are_told_apart(
     monkeypatch.setattr(random_changes, "random_change", lambda _name: CHANGE)
     monkeypatch.setattr(random_changes, "failing_test", lambda *_: test)
     draw = Draw(protocol="raft", draw=1, count=1, seeds=1, scope_s=0)
-    fate = random_changes.run_mutant(pick(["random:raft:1:1"])[0], draw, rows({0: values}))
+    fate = random_changes.run_mutant(random_mutant("random:raft:1:1"), draw, rows({0: values}))
     assert fate.result == result
     assert fate.truncated is (test is None)
     assert Results(draw, rows({0: values}), [fate]).green is (result != "survived")
 
 
 def test_a_draw_in_which_no_change_was_tested_is_void(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(random_changes, "run_order", lambda _order: iter(()))
+    monkeypatch.setattr(random_changes, "run_order", lambda _order: (row for row in ()))
     monkeypatch.setattr(random_changes, "random_change", lambda _name: CHANGE)
     monkeypatch.setattr(random_changes, "failing_test", lambda *_: "")
     monkeypatch.setattr(random_changes, "show", lambda _mutant: "")
     draw = Draw(protocol="raft", draw=1, count=2, seeds=1, scope_s=0)
-    mutant = pick(["votes-twice"])[0]
+    mutant = random_mutant("random:raft:1:1")
     fates = [random_changes.run_mutant(mutant, draw, rows({0: values})) for values in ([], [True])]
     assert [fate.result for fate in fates] == ["never evaluated", "not tested"]
     assert Results(draw, rows({0: []}), fates).text()[-1].startswith("No run has tested")
@@ -239,21 +264,21 @@ def test_every_scope_is_searched_even_if_the_seeds_have_used_up_their_time(monke
             yield {**row, "trace_hash": f"hash {seed}", "cpu_s": 1.0}
 
     enough = "quorum.is_quorum(self._state.log.membership.quorums, granted)"
-    (mutant,) = pick([named("Election.has_majority", enough, f"not ({enough})")])
+    mutant = random_mutant(named("Election.has_majority", enough, f"not ({enough})"))
     monkeypatch.setattr(random_changes, "run_order", run)
     monkeypatch.setattr(random_changes, "random_change", lambda _name: CHANGE)
     monkeypatch.setattr(random_changes, "failing_test", lambda *_: "")
     fate = random_changes.run_mutant(
         mutant, Draw(protocol="raft", draw=0, count=1, budget=3), rows({0: [True], 1: [True], 2: [True]})
     )
-    assert fate.replay == f"ridethrough partition exhaust figure-8 --mutant {mutant.name}"
+    assert fate.replay == f"ridethrough partition exhaust figure-8 --mutant {save(mutant)}"
 
 
 @pytest.mark.slow
 def test_a_unit_test_that_fails_because_of_a_mutant_is_found() -> None:
     tests = ["tests/consensus/test_quorum.py"]
     enough = "votes >= majority(members)"
-    found = failing_test(named("has_majority", enough, f"not ({enough})"), 60, tests)
+    found = failing_test(save(random_mutant(named("has_majority", enough, f"not ({enough})"))), 60, tests)
     assert found is not None
     assert found.startswith(f"{tests[0]}::test_")
     assert failing_test("", 60, tests) == ""
@@ -263,20 +288,12 @@ def test_a_unit_test_that_fails_because_of_a_mutant_is_found() -> None:
 @pytest.mark.slow
 def test_the_command_lists_each_mutant_with_its_change(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(random_changes, "failing_test", lambda *_: "")
-    done = CliRunner().invoke(
-        mutants, ["--random", "2", "--draw", "3", "--seeds", "1", "--exhaust", "0", "--jobs", "1", "--json"]
-    )
+    done = CliRunner().invoke(random_mutants, ["2", "--draw", "3", "--seeds", "1", "--exhaust", "0", "--jobs", "1", "--json"])
     found = json.loads(done.stdout)
     assert [row["name"] for row in found["mutants"]] == ["random:raft:3:1", "random:raft:3:2"]
     assert all(row["change"].startswith("--- a/") for row in found["mutants"])
     assert sum(found["counts"].values()) == 2
     assert done.exit_code == (1 if found["counts"]["survived"] else 4 if found["void"] else 0)
-
-
-def test_random_mutants_cannot_be_combined_with_named_ones() -> None:
-    done = CliRunner().invoke(mutants, ["--random", "2", "--only", "votes-twice"])
-    assert done.exit_code == 2
-    assert "to run a random mutant again, use --only with its name and without --random" in done.output
 
 
 # ------------------------------------------------------------------------------------------------- equivalent changes
@@ -296,4 +313,4 @@ def test_an_equivalent_change_is_reported_with_its_argument(monkeypatch: pytest.
     (item, *_) = equivalent.load()
     change = next(change for change in conditions.in_source((ROOT / item.file).read_text(), item.file) if item.covers(change))
     assert equivalent.reason(change) == item.reason
-    assert Fate(mutant=pick(["random:raft:1:1"])[0]).as_json()["result"] == "never evaluated"
+    assert Fate(mutant=random_mutant("random:raft:1:1")).as_json()["result"] == "never evaluated"

@@ -21,12 +21,12 @@ from node.disk import Append, Create, Op, Remove, Rename, Sync, SyncDirectory, T
 from sim import system_calls
 from sim.foreign.recorded_disk import device
 from sim.foreign.recorded_disk.recording import FLUSH, LOSSES, SUPERBLOCK, Cut, Recording, write_head
-from sim.selfcheck.real_disk.experiment import Experiment, Life
-from sim.selfcheck.real_disk.losses import DiskOperation, ExpectedFiles, Loss, ObservedDisk, SyncedDataLost
-from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise
 from sim.virtual.hosts.disk.memory_disk import MemoryDisk
+from tests.tools.real_disk.experiment import Experiment, Life
+from tests.tools.real_disk.losses import DiskOperation, ExpectedFiles, Loss, ObservedDisk, SyncedDataLost
+from tests.tools.real_disk.node_files import BrokenPromise, NodeFiles, Promise
 
-ROOT = Path(__file__).parents[4]
+ROOT = Path(__file__).parents[2]
 
 
 def recorded(*writes: tuple[int, bytes] | None) -> bytes:
@@ -229,7 +229,7 @@ def test_what_the_machine_lacks_is_named(monkeypatch: pytest.MonkeyPatch) -> Non
         device.mke2fs()
 
 
-COMMAND = [sys.executable, "scripts/partition.py", "disk", "--jobs", "1", "--json"]
+COMMAND = [sys.executable, "-m", "tests.tools", "real-disk", "--jobs", "1", "--json"]
 
 
 def run(*options: str) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""Tests of `partition.py sweep`, which tries every change of a condition with the unit tests."""
+"""Tests of the command `sweep`, which tries every change of a condition with the unit tests."""
 
 import json
 import subprocess
@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from sim.cli.partition.sweep import EQUIVALENT, NOTICED, REFUTED, SURVIVED, _chosen, result_of, sweep
-from sim.selfcheck.mutants import conditions, equivalent
 from sim.selfcheck.mutants.catalogue import ROOT
-from sim.selfcheck.mutants.unit_tests import Verdict, _compile
+from tests.tools.random_mutants import conditions, equivalent
+from tests.tools.random_mutants.sweep import EQUIVALENT, NOTICED, REFUTED, SURVIVED, _chosen, result_of, sweep
+from tests.tools.random_mutants.unit_tests import Verdict, _compile
 
 pytestmark = pytest.mark.process
 
@@ -24,7 +24,7 @@ def swept(folder: Path, tests: str, *arguments: str) -> tuple[int, dict[str, Any
     """Sweep `QUORUM` with these tests, in a new process. Returns the exit code and the output."""
     file = folder / "test_few.py"
     file.write_text(f"from consensus.quorum import has_majority\n\n{tests}\n")
-    command = [sys.executable, "scripts/partition.py", "sweep", QUORUM, "--tests", str(file), "--json", *arguments]
+    command = [sys.executable, "-m", "tests.tools", "sweep", QUORUM, "--tests", str(file), "--json", *arguments]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     return done.returncode, json.loads(done.stdout)
 
@@ -58,7 +58,7 @@ def test_code_that_is_imported_through_a_link_is_changed_too(tmp_path: Path, mon
 def test_code_is_changed_for_the_projects_own_tests_too() -> None:
     # Unlike a file in another folder, they load tests/conftest.py, which hides objects from the garbage collector.
     arguments = ["sweep", QUORUM, "--tests", "tests/consensus/test_quorum.py", "--json"]
-    done = subprocess.run([sys.executable, "scripts/partition.py", *arguments], cwd=ROOT, capture_output=True, check=False)
+    done = subprocess.run([sys.executable, "-m", "tests.tools", *arguments], cwd=ROOT, capture_output=True, check=False)
     assert json.loads(done.stdout)["counts"][NOTICED] > 0
 
 

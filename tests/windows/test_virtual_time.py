@@ -231,7 +231,7 @@ for tool in entries(main.sections):
 
 @pytest.mark.parametrize(
     ("line", "code"),
-    [("cluster status", 2), ("drill run quick", 2), ("drill explore --system sqlite", 3), ("crash-test", 2), ("bench apply", 2)],
+    [("cluster status", 2), ("drill run quick", 2), ("drill explore --system sqlite", 3), ("crash-test", 2), ("bench wan", 2)],
 )
 def test_a_command_that_needs_linux_says_so_in_one_sentence(windows: Windows, tmp_path: Path, line: str, code: int) -> None:
     ended = windows.attempt(tmp_path, "ridethrough", *line.split())

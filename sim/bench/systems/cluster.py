@@ -185,7 +185,7 @@ class OwnCluster:
             if load.operation == READ and not self._filled:
                 await client.submit_many(self._puts[: len(self._gets)])
                 self._filled = True
-            with self._stopped(asked) if load.dark else nullcontext("") as stopped:
+            with self._stopped(asked) if load.dark else nullcontext():
                 if load.operation == READ or load.failover:
                     return await self._run(client, asked, load, warm_up, seconds)
                 before = await client.status(asked, timeout_s=START_S)
@@ -198,7 +198,6 @@ class OwnCluster:
         written = _disk_bytes(self._folder / asked / "data") - bytes_before
         entries = max(after["commit_index"] - before["commit_index"], 1)
         measured.more = {"journal_bytes_per_update": written / updates, "updates_per_entry": updates / entries}
-        measured.stopped = stopped
         if bundles:
             measured.more["updates_per_signature"] = updates / max(bundles.signatures - signed, 1)
         return measured
@@ -234,13 +233,13 @@ class OwnCluster:
             yield client
 
     @contextmanager
-    def _stopped(self, asked: str) -> Iterator[str]:
+    def _stopped(self, asked: str) -> Iterator[None]:
         """Stop a node during `with`, but not the one that the client talks to. Otherwise the benchmark would measure the client's
-        time-out. Provides the name of the stopped node."""
-        name, pid = next((name, process.pid) for name, process in self.servers.processes.items() if name != asked)
+        time-out."""
+        pid = next(process.pid for name, process in self.servers.processes.items() if name != asked)
         os.kill(pid, signal.SIGSTOP)
         try:
-            yield name
+            yield
         finally:
             os.kill(pid, signal.SIGCONT)
 

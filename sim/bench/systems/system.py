@@ -49,8 +49,6 @@ class LoadResults:
     usage: Usage
     more: dict[str, float] = field(default_factory=dict)
     """Figures that only this system has, such as `updates_per_signature`."""
-    stopped: str = ""
-    """The node that was stopped during the load, if any."""
 
 
 class Servers:

@@ -5,7 +5,7 @@ from typing import Final
 import click
 
 from sim.cli.command_line import HELP
-from sim.cli.groups import SELF_CHECKS, Entry, TaskGroup, entries
+from sim.cli.groups import Entry, TaskGroup, entries
 
 SECTIONS: Final = {
     "Compare": (
@@ -32,16 +32,8 @@ SECTIONS: Final = {
         Entry("serve", "sim.cli.bench.serve", "Measure rank requests over HTTP while the model learns."),
         Entry("size", "sim.cli.bench.size", "Measure a cluster with a small and with a large model."),
     ),
-    SELF_CHECKS: (
-        Entry("targets", "sim.cli.bench.throughput", "Say which of the project's performance targets are met."),
-        Entry("cluster", "sim.cli.bench.cluster", "Measure one cluster quickly, without repetitions."),
-        Entry("payload", "sim.cli.bench.throughput", "Measure throughput with values of different sizes."),
-        Entry("scale", "sim.cli.bench.throughput", "Measure clusters of different sizes."),
-        Entry("apply", "sim.cli.bench.apply", "Measure how fast the model learns on one core."),
-        Entry("check", "sim.cli.bench.check", "Measure how long the linearizability checkers take."),
-    ),
 }
-LINUX_ONLY: Final = entries(SECTIONS).keys() - {"compare", "wan", "apply", "reproduce", "check"}
+LINUX_ONLY: Final = entries(SECTIONS).keys() - {"compare", "wan", "reproduce"}
 
 
 @click.group("bench", cls=TaskGroup, sections=SECTIONS, linux_only=LINUX_ONLY, context_settings=HELP)

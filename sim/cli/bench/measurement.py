@@ -14,9 +14,9 @@ from node.admin.tables.table_files import FORMATS, TableError, check_formats, wr
 from node.io.terminal import echo
 from sim.bench import page, workers
 from sim.bench.loads import LATENCY
+from sim.bench.ratios import beside_competitors
 from sim.bench.results import FORMAT, BenchResult, Run
 from sim.bench.systems.system import BenchError
-from sim.bench.targets import beside_competitors
 from sim.bench.throughput import Contender, Results, measure_all, measure_repetition
 from sim.cli.bench.output import check_output, console, fail, say, show_machines, show_table
 from sim.cli.bench.protocol_option import check_protocol

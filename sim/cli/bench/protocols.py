@@ -22,7 +22,6 @@ from sim.bench.wan.results import WanRun, simulate
 from sim.cli.bench.measurement import Measurement, check_files, folder_option, from_option, json_option, out_option, write_files
 from sim.cli.bench.output import check_output, check_page, console, fail, read_result, say, show_machines, show_table
 from sim.cli.bench.protocol_option import check_protocol, protocols_option
-from sim.cli.bench.throughput import SECTION as TARGETS_SECTION
 from sim.cli.bench.wan import usual_setup
 from sim.cli.command_line import Finite
 
@@ -136,10 +135,10 @@ def _write_page(
     method: str,
     notes: Sequence[str],
 ) -> None:
-    """Write the section and its plot. A page gives each load one value: if it has the section of `targets`, which measures the
+    """Write the section and its plot. A page gives each load one value: if it already has a section on the
     speed of Raft and BFT, this one only relates the speed of the protocols to Raft's."""
     ratios = []
-    if RAFT in names and page.has_section(path, TARGETS_SECTION):
+    if RAFT in names and page.has_section(path, page.SPEED_SECTION):
         rows = [row for row in rows if row.load not in (comparison.ONE, comparison.FULL)]
         ratios = comparison.ratio_rows(names, runs)
     section = sections.joined(

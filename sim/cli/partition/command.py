@@ -25,7 +25,7 @@ import click
 from node.io.config import plugins
 from sim import invocation
 from sim.cli import command_line
-from sim.cli.groups import SELF_CHECKS, Entry, TaskGroup
+from sim.cli.groups import Entry, TaskGroup
 
 EXIT_BAD_INPUT: Final = 2
 EXIT_CLOSED: Final = 141
@@ -47,10 +47,8 @@ SECTIONS: Final = {
         Entry("twins", "sim.cli.partition.lockstep", "Test BFT with nodes that run twice under the same key."),
         Entry("byzzfuzz", "sim.cli.partition.lockstep", "Test BFT with a node that sends changed messages."),
     ),
-    SELF_CHECKS: (
+    "Test the checks": (
         Entry("mutants", "sim.cli.partition.mutants", "Add one bug at a time, and see whether the checks find it."),
-        Entry("sweep", "sim.cli.partition.sweep", "List the changed conditions that no unit test notices."),
-        Entry("disk", "sim.cli.partition.disk", "Test our storage and simulated disk against a real ext4."),
     ),
 }
 
@@ -95,7 +93,7 @@ def _discard_output() -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-@click.group("partition", cls=Interruptible, sections=SECTIONS, linux_only=["disk"], help=__doc__)
+@click.group("partition", cls=Interruptible, sections=SECTIONS, help=__doc__)
 def main() -> None:
     plugins.search_current_folder()
     command_line.interrupt_on_sigterm()

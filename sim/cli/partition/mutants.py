@@ -25,21 +25,15 @@ from sim.engine import cores
 from sim.explore.replay import SEEDS_FOLDER
 from sim.explore.summary import EXIT_BAD_INPUT
 from sim.installation import module_command
-from sim.linux import require_linux
-from sim.selfcheck.mutants import comparison, findings, random_changes
-from sim.selfcheck.mutants.catalogue import EXPLORE, LOCAL, TABLES, MutantError, focus_of, instrument_of, load, pick, show
+from sim.selfcheck.mutants import comparison, findings
+from sim.selfcheck.mutants.catalogue import EXPLORE, PROTOCOLS, MutantError, focus_of, instrument_of, load, pick, show
 from sim.selfcheck.mutants.findings import Control, Finding, Table, Terms
 from sim.selfcheck.mutants.import_hook import without_mutants
-from sim.selfcheck.mutants.random_changes import Draw, Results
-from sim.selfcheck.mutants.runner import SCOPE_S, campaign
+from sim.selfcheck.mutants.runner import campaign
 from sim.selfcheck.mutants.worker import lockstep_words, plan_of
 from sim.virtual import plan as plans
 
 USUAL: Final = Terms()
-NOT_WITH_RANDOM: Final = (
-    "--random works with --protocol raft or bft, and without --only, --show, --list and --markdown; to run a random mutant "
-    "again, use --only with its name and without --random"
-)
 EXIT_OK, EXIT_UNCAUGHT, EXIT_VOID, EXIT_INTERRUPTED = 0, 1, 4, 130
 VERDICTS: Final = {
     EXIT_OK: "PASSED: no mutant was missed, and the control passed",
@@ -51,25 +45,9 @@ VERDICTS: Final = {
 
 @click.command("mutants")
 @click.option(
-    "--protocol",
-    type=click.Choice(TABLES),
-    default="raft",
-    show_default=True,
-    help="Run the mutants of this protocol. Those of `local` run as real processes.",
+    "--protocol", type=click.Choice(PROTOCOLS), default="raft", show_default=True, help="Run the mutants of this protocol."
 )
 @click.option("--only", "names", multiple=True, metavar="NAME", help="Run only this mutant. May be repeated.")
-@click.option("--random", "count", type=click.IntRange(1, 1000), help="Change this many randomly chosen conditions instead.")
-@click.option(
-    "--draw", type=click.IntRange(min=0), default=0, show_default=True, help="Seed with which --random chooses the conditions."
-)
-@click.option(
-    "--exhaust",
-    "scope_s",
-    type=TimeLimit(min=0),
-    default=SCOPE_S,
-    show_default=True,
-    help="If no seed catches a random mutant of Raft, search each scope of `exhaust` for this many seconds. 0 skips that.",
-)
 @click.option("--list", "list_only", is_flag=True, help="Only list the mutants and what each removes.")
 @click.option("--show", "shown", multiple=True, metavar="NAME", help="Only print this mutant as a unified diff.")
 @click.option("--first", type=click.IntRange(min=0), default=0, show_default=True, help="The first seed.")
@@ -114,9 +92,9 @@ VERDICTS: Final = {
 )
 @click.option("--json", "as_json", is_flag=True, help="Print only one JSON object on standard output.")
 def mutants(
-    protocol: str, names: tuple[str, ...], count: int | None, draw: int, scope_s: float, list_only: bool,
-    shown: tuple[str, ...], first: int, seeds: int, stop: int, budget: float, guided: bool, corpus: Path | None,
-    jobs: int | None, markdown: bool, out: Path | None, formats: tuple[str, ...], as_json: bool,
+    protocol: str, names: tuple[str, ...], list_only: bool, shown: tuple[str, ...], first: int, seeds: int, stop: int,
+    budget: float, guided: bool, corpus: Path | None, jobs: int | None, markdown: bool, out: Path | None,
+    formats: tuple[str, ...], as_json: bool,
 ) -> None:  # fmt: skip
     """Add one bug at a time to the code, and test whether the checks catch it.
 
@@ -125,50 +103,32 @@ def mutants(
     catches a mutant of Raft, it is also searched with `exhaust`. As a control, the unchanged source must pass the same seeds.
     Wherever a NAME is expected, you can give mutants of your own as FILE.toml, or one of them as FILE.toml:NAME.
 
-    With `--protocol local`, the mutants run as real nodes, and probes test them from outside. Each probe has its own time limit,
-    so --first, --seeds, --stop and --budget have no effect.
-
-    With --random, randomly chosen conditions in the protocol and the node are negated or removed. Any failed run or unit test
-    then counts as a catch. A mutant that behaves like the original code in all runs is listed, but does not count as missed.
-
     With --guided, the command measures how quickly random runs and guided runs find each mutant. Neither is steered to the rare
     situations in which the mutant matters. --seeds has no effect, there is no control, and the exit code is 0.
 
     The exit code is 0 if every mutant was noticed and the control passed. It is 1 if a mutant was missed or the control failed,
-    even if you interrupt the command afterwards. It is 2 if the input was invalid, 4 if a mutant never ran or was not tested
-    (with --random, if none was), and 130 after an interruption."""
+    even if you interrupt the command afterwards. It is 2 if the input was invalid, 4 if a mutant never ran or was not tested,
+    and 130 after an interruption."""
     if corpus is not None and not guided:
         raise click.UsageError("--corpus needs --guided")
-    if out is not None and (guided or count is not None):
-        raise click.UsageError("--out works without --guided and --random; these print their results, with --json for programs")
-    if count is not None and (protocol == LOCAL or names or shown or list_only or markdown):
-        fail(NOT_WITH_RANDOM, as_json)
+    if out is not None and guided:
+        raise click.UsageError("--out works without --guided, which prints its results, with --json for programs")
     if not (installation.IS_CHECKOUT or names or shown or list_only or guided):
-        fail(installation.needs_checkout("running all mutants, or random ones,") + ". Single mutants run here, too", as_json)
+        fail(installation.needs_checkout("running all mutants") + ". Single mutants run here, too", as_json)
     terms = Terms(first, seeds, stop, budget)
     try:
-        if count is not None:
-            _run_random(
-                Draw(protocol=protocol, draw=draw, count=count, first=first, seeds=seeds, budget=budget, scope_s=scope_s),
-                jobs,
-                as_json,
-            )
         if shown:
             show_mutants(shown, protocol)
             return
         if list_only:
             list_mutants(protocol, as_json)
             return
-        local = protocol == LOCAL
-        if local:
-            require_linux("--protocol local", MutantError)
-        # Probes measure times, so by default they run one at a time.
-        count = jobs or (1 if local else cores())
+        count = jobs or cores()
         if guided:
             compare(names=names, protocol=protocol, terms=terms, jobs=count, corpus=corpus, markdown=markdown, as_json=as_json)
             return
         asked = f"seeds {first} to {first + seeds - 1}, until {stop or 'no'} detections, {budget:g} s each, {count} jobs"
-        echo(f"mutants of {protocol}: {f'one probe each, {count} at a time' if local else asked}", err=True)
+        echo(f"mutants of {protocol}: {asked}", err=True)
         check_formats(formats)
         (out or Path()).mkdir(parents=True, exist_ok=True)
         table = campaign(names, protocol, terms, count, _progress)
@@ -181,23 +141,27 @@ def mutants(
         raise
     except OSError as error:
         fail(f"--out {out}: {error}", as_json)
-    lines = findings.markdown(table) if markdown else findings.text(table)
-    _finish(table, findings.as_json(table) if as_json else lines, EXIT_OK if table.green else EXIT_VOID, markdown)
+    _finish(table, markdown, as_json)
 
 
-def _finish(results: Table | Results, output: dict[str, Any] | list[str], code: int, markdown: bool = False) -> NoReturn:
-    """Print the JSON object or the lines of a campaign, and exit. `code`: the exit code if it has ended without a finding.
-    `markdown`: the lines are a document, so the verdict goes to standard error."""
-    if results.failed:
+def _finish(table: Table, markdown: bool, as_json: bool) -> NoReturn:
+    """Print the results of a campaign, and exit."""
+    if table.failed:
         code = EXIT_UNCAUGHT
-    elif results.interrupted:
-        code = EXIT_BAD_INPUT if results.error else EXIT_INTERRUPTED
-    error = {"error": results.error} if results.error else {}
-    echo(json.dumps({**output, **error, "exit_code": code}) if isinstance(output, dict) else "\n".join(output))
+    elif table.interrupted:
+        code = EXIT_BAD_INPUT if table.error else EXIT_INTERRUPTED
+    else:
+        code = EXIT_OK if table.green else EXIT_VOID
+
+    if as_json:
+        error = {"error": table.error} if table.error else {}
+        echo(json.dumps({**findings.as_json(table), **error, "exit_code": code}))
+    else:
+        echo("\n".join(findings.markdown(table) if markdown else findings.text(table)))
     if code in VERDICTS:
-        echo(VERDICTS[code], err=markdown or isinstance(output, dict))
-    if results.error:
-        echo(f"partition: {results.error}", err=True)
+        echo(VERDICTS[code], err=markdown or as_json)  # standard output then has only the document
+    if table.error:
+        echo(f"partition: {table.error}", err=True)
     sys.exit(code)
 
 
@@ -251,15 +215,6 @@ def compare(
     if interrupted:
         echo("Interrupted: the other mutants have no result.", err=True)
         sys.exit(EXIT_INTERRUPTED)
-
-
-def _run_random(draw: Draw, jobs: int | None, as_json: bool) -> NoReturn:
-    """Test random mutants, print the results and exit. `jobs`: default is one per core."""
-    jobs = jobs or cores()
-    echo(f"random mutants of {draw.protocol}: draw {draw.draw}, at most {draw.seeds} seeds each, {jobs} jobs", err=True)
-    results = random_changes.campaign(draw, jobs, lambda line: echo(line, err=True))
-    code = EXIT_UNCAUGHT if not results.green else EXIT_VOID if results.void else EXIT_OK
-    _finish(results, results.as_json() if as_json else results.text(), code)
 
 
 def _progress(what: Finding | Control) -> None:
@@ -358,11 +313,6 @@ def rerun(names: Sequence[str], what: str, argv: Sequence[str], command: click.C
     `twins` or `byzzfuzz`. Raises MutantError if the mutants cannot be run with this command line."""
     chosen = pick(names)
     known = next((mutant for mutant in chosen if mutant.family == "core"), chosen[0])
-    if known.family == LOCAL:
-        raise MutantError(
-            f"{known.name} is tested by a probe, without seeds. Run: "
-            f"{invocation.python()} -m sim.selfcheck.probes {known.probe} --mutant {known.name}"
-        )
     focus = focus_of(known.protocol, known.focus)
     rest = without_mutants(argv[1:])
     with tempfile.TemporaryDirectory(prefix=SEEDS_FOLDER) as folder:

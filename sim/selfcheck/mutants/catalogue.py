@@ -14,8 +14,6 @@ The catalogue `sim/selfcheck/mutants/tables/PROTOCOL/*.toml` consists of tables 
 - `check`, `label`, `witness`: only for mutants of the test harness itself (`sim/selfcheck/mutants/tables/harness/PROTOCOL`).
   `check` says what such a mutant breaks. `bite`: the simulated fault `label` has no effect any more. `caught`: the normal mutant
   `witness` is no longer caught. `by`: the oracle `label` no longer reports the witness.
-- `probe`: only for mutants that run as real processes (`sim/selfcheck/mutants/tables/local`): the test that must detect them
-  (`sim.selfcheck.probes`).
 - `protocol`: only in a file of the user's own (`read_own`), whose folder does not tell it. Default: `raft`.
 
 This module imports nothing that a mutant may change. Otherwise the original module would be loaded before the mutant can replace
@@ -32,18 +30,11 @@ from consensus.moved import current_file
 from node.io.documents import read_toml
 from node.io.schema import must_be, suggest
 from sim.installation import ROOT
-from sim.selfcheck.mutants import conditions
 
 CATALOGUE: Final = Path(__file__).parent / "tables"
 PROTOCOLS: Final = ("raft", "bft")
-LOCAL: Final = "local"
-"""Used instead of a protocol's name, and as `Mutant.family`, for mutants that run as real processes, not in the simulator."""
-TABLES: Final = (*PROTOCOLS, LOCAL)
-"""The groups of mutants. `ridethrough partition mutants` runs one group and prints a table of the results."""
-SAFETY, LIVENESS, ANY = "safety", "liveness", "any"
-"""The purpose of a removed safeguard. `any`: unknown, because the mutant is a random change."""
-RANDOM: Final = "random:"
-"""The names of random mutants begin with this."""
+SAFETY, LIVENESS = "safety", "liveness"
+"""The purpose of a removed safeguard."""
 CORE, HARNESS = "core", "harness"
 EXPLORE, TWINS, BYZZFUZZ = "explore", "twins", "byzzfuzz"
 INSTRUMENTS: Final = (EXPLORE, TWINS, BYZZFUZZ)
@@ -81,7 +72,6 @@ _MUTANT_KEYS: Final = (
     "witness",
     "check",
     "label",
-    "probe",
     "protocol",
 )
 
@@ -105,15 +95,14 @@ class Mutant:
 
     name: str
     family: str
-    """`core`: a safeguard of protocol, journal or replica. `harness`: an ability of the harness itself. `local`: a safeguard that
-    only exists in real processes."""
+    """`core`: a safeguard of protocol, journal or replica. `harness`: an ability of the harness itself."""
     protocol: str
-    """The protocol in whose simulated runs it is tested (`raft` or `bft`), or `local`."""
+    """The protocol in whose simulated runs it is tested: `raft` or `bft`."""
     removes: str
     bug: str
     edits: tuple[Edit, ...]
     purpose: str = SAFETY
-    """The purpose of the safeguard: `safety` or `liveness`; `any` for random mutants."""
+    """The purpose of the safeguard: `safety` or `liveness`."""
     mark: str = ""
     """The name in the call `sometimes(name)` in the safeguard's branch. The call counts how often the branch is taken. Empty:
     there is no such call."""
@@ -126,8 +115,6 @@ class Mutant:
     caught any more. `by`: the oracle `label` does not report the witness any more."""
     label: str = ""
     """Harness mutants only: the fault that no longer has an effect (`bite`), or the oracle that is disabled (`by`)."""
-    probe: str = ""
-    """Local mutants only: the probe that must detect it (`sim.selfcheck.probes`)."""
 
     @property
     def files(self) -> list[str]:
@@ -136,14 +123,13 @@ class Mutant:
 
 
 def load(protocol: str = "raft") -> dict[str, Mutant]:
-    """Read the mutants of a protocol, or those of real processes (`local`). Returns name -> mutant, the mutants of the harness
-    last. Raises MutantError if the catalogue is invalid."""
-    if protocol not in TABLES:
-        raise MutantError(f"no mutants of protocol {protocol!r}; there are some of {', '.join(TABLES)}")
+    """Read the mutants of a protocol. Returns name -> mutant, the mutants of the harness last. Raises MutantError
+    if the catalogue is invalid."""
+    if protocol not in PROTOCOLS:
+        raise MutantError(f"no mutants of protocol {protocol!r}; there are some of {', '.join(PROTOCOLS)}")
     found: dict[str, Mutant] = {}
     known = focuses(protocol)
-    own = LOCAL if protocol == LOCAL else CORE
-    for folder, family in ((CATALOGUE / protocol, own), (CATALOGUE / HARNESS / protocol, HARNESS)):
+    for folder, family in ((CATALOGUE / protocol, CORE), (CATALOGUE / HARNESS / protocol, HARNESS)):
         for path in sorted(folder.glob("[0-9]*.toml")):
             for mutant in _read(path, family, protocol):
                 if mutant.name in found:
@@ -159,9 +145,8 @@ def load(protocol: str = "raft") -> dict[str, Mutant]:
 
 def pick(names: Sequence[str], protocol: str = "") -> list[Mutant]:
     """Returns the mutants with these names. `protocol`: accept only mutants of this protocol; if it is empty, those of all
-    protocols. A name can also be a file of the user's own (see `read_own`), or a random mutant (see `random_mutant`). Raises
-    MutantError for an unknown name."""
-    known = {name: mutant for one in ([protocol] if protocol else TABLES) for name, mutant in load(one).items()}
+    protocols. A name can also be a file of the user's own (see `read_own`). Raises MutantError for an unknown name."""
+    known = {name: mutant for one in ([protocol] if protocol else PROTOCOLS) for name, mutant in load(one).items()}
     chosen: list[Mutant] = []
     for name in names:
         if _OWN in name:
@@ -170,8 +155,6 @@ def pick(names: Sequence[str], protocol: str = "") -> list[Mutant]:
                 if mutant.protocol != (protocol or mutant.protocol):
                     raise MutantError(f"{mutant.name} is a mutant of {mutant.protocol}, not of {protocol}; see --protocol")
             chosen += own
-        elif name.startswith(RANDOM) and protocol in ("", (mutant := random_mutant(name)).protocol):
-            chosen.append(mutant)
         elif name in known:
             chosen.append(known[name])
         else:
@@ -204,44 +187,9 @@ def read_own(spec: str) -> list[Mutant]:
     return chosen
 
 
-def random_change(name: str) -> conditions.Change:
-    """Returns the change that a random mutant makes to one condition in the source. Raises MutantError."""
-    protocol, draw, number, *_ = [*name.removeprefix(RANDOM).split(":"), "", ""]
-    if protocol not in PROTOCOLS or not (draw.isdecimal() and number.isdecimal()):
-        raise MutantError(f"{name!r:.80}: random mutants are named {RANDOM}PROTOCOL:DRAW:NUMBER, such as {RANDOM}raft:7:1")
-    found = conditions.draw(ROOT, protocol, int(draw))
-    if not 1 <= int(number) <= len(found):
-        raise MutantError(f"{name}: there are the numbers 1 to {len(found)}")
-    return found[int(number) - 1]
-
-
-def random_mutant(name: str) -> Mutant:
-    """Returns the random mutant `random:PROTOCOL:DRAW:NUMBER` or `random:PROTOCOL:DRAW:NUMBER:FOCUS`. DRAW
-    determines a random order of all possible changes, and NUMBER is the place in it, from 1. Raises MutantError."""
-    change = random_change(name)
-    protocol, _, _, *focus = name.removeprefix(RANDOM).split(":")
-    if len(focus) > 1 or (focus and focus[0] not in focuses(protocol)):
-        raise MutantError(f"{name!r:.80}: there is no focus {':'.join(focus)!r}; there are {', '.join(focuses(protocol))}")
-    old, new = conditions.edit((ROOT / change.file).read_text(encoding="utf-8"), change)
-    removes = f"the condition `{change.before}` of {change.function} ({change.file}:{change.line}), now `{change.after}`"
-    edits = (Edit(change.file, old, new),)
-    return Mutant(
-        name=name,
-        family=CORE,
-        protocol=protocol,
-        removes=removes,
-        bug="drawn at random",
-        edits=edits,
-        purpose=ANY,
-        focus="".join(focus),
-    )
-
-
 def focuses(protocol: str = "raft") -> dict[str, dict[str, Any]]:
     """Returns the tables of a protocol's `focus.toml`, by name. `sim.selfcheck.mutants.worker.plan_of` explains most of their
     keys. Raises MutantError if a table is invalid."""
-    if protocol == LOCAL:
-        return {}  # probes attack these mutants as real processes, so there are no runs to restrict
     path = CATALOGUE / protocol / "focus.toml"
     try:
         found: dict[str, dict[str, Any]] = read_toml(path)
@@ -309,10 +257,6 @@ def _mutant(row: dict[str, Any], where: str, family: str, protocol: str) -> Muta
         raise MutantError(
             f"{where}: a mutant of the harness needs `check`: `bite`, or `caught` or `by` together with a `witness`"
         )
-    if (family == LOCAL) != bool(row.get("probe")):
-        raise MutantError(
-            f"{where}: a local mutant needs `probe`, the name of the test that must detect it; no other mutant has one"
-        )
     return Mutant(
         name=row["name"],
         family=family,
@@ -326,7 +270,6 @@ def _mutant(row: dict[str, Any], where: str, family: str, protocol: str) -> Muta
         witness=row.get("witness", ""),
         check=check,
         label=row.get("label", ""),
-        probe=row.get("probe", ""),
     )
 
 

@@ -12,7 +12,7 @@ from sim.explore.guided.corpus import load as load_plans
 from sim.explore.request import Request
 from sim.explore.swarm import Options, usual_nodes
 from sim.faults.fault import ScheduleError
-from sim.selfcheck.mutants.catalogue import CORE, LOCAL, Mutant, MutantError, load, pick
+from sim.selfcheck.mutants.catalogue import CORE, Mutant, MutantError, load, pick
 from sim.selfcheck.mutants.findings import NEVER_RAN, NOT_TESTED, Terms
 from sim.selfcheck.mutants.runner import in_parallel
 from sim.selfcheck.mutants.worker import GUIDED, RANDOM, Order, run_order
@@ -66,8 +66,6 @@ def compare(
     mutant `terms.stop` times or has used `terms.budget` seconds of CPU time. `names`: if empty, all mutants of the protocol
     except those of the test harness. `corpus`: a folder of plans with which guided searches begin. `on_result` is called with
     the efforts for each mutant. Raises MutantError if a mutant or the corpus cannot be used."""
-    if protocol == LOCAL:
-        raise MutantError("mutants that run as real processes have no plans, so --guided cannot be used")
     if corpus is not None:
         try:
             load_plans(corpus, Request(Options(protocol=protocol, nodes=usual_nodes(protocol))))

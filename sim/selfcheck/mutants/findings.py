@@ -10,7 +10,7 @@ from typing import Any, Final
 from node import escape
 from sim import invocation
 from sim.explore.statistics import until_first, wilson
-from sim.selfcheck.mutants.catalogue import CORE, HARNESS, LOCAL, Mutant, focus_of, focuses
+from sim.selfcheck.mutants.catalogue import CORE, HARNESS, Mutant, focus_of, focuses
 from sim.selfcheck.mutants.worker import ERROR, HANGS, Row, is_caught
 
 CAUGHT: Final = "caught"
@@ -74,7 +74,7 @@ class Finding:
     tests_truncated: bool = False
     """Whether the time ran out before the unit tests ended."""
     ran: bool | None = None
-    """Whether a seed or a scope has reached the changed code. None for mutants that ran as real nodes, where it is not known."""
+    """Whether a seed or a scope has reached the changed code. None until one has ended."""
     judged: bool = False
     """Whether a run has ended with a verdict that could have caught the mutant."""
     scope: str = ""
@@ -82,8 +82,7 @@ class Finding:
     test: str = ""
     """The unit test that fails because of the mutant, if no run shows anything."""
     message: str = ""
-    """Mutants of the test harness: on how many seeds the expected effect showed, without and with the mutant. Mutants that ran as
-    real nodes: what the probe that attacked them reported."""
+    """Mutants of the test harness: on how many seeds the expected effect showed, without and with the mutant."""
 
     @property
     def replay(self) -> str:
@@ -189,14 +188,12 @@ class Finding:
 
 @dataclass(slots=True)
 class Control:
-    """The results of the unmutated source for one focus, or for the probe that `focus` names."""
+    """The results of the unmutated source for one focus."""
 
     focus: str
     seeds: int = 0
-    unit: str = "seeds"
-    """What `seeds` counts."""
     red: list[str] = field(default_factory=list)
-    """Seeds or attacks that did not pass, with the reported error."""
+    """Seeds that did not pass, with the reported error."""
     details: Counter[str] = field(default_factory=Counter)
     """Effect of a fault or other event -> how often it happened in all seeds."""
 
@@ -234,11 +231,9 @@ def line(what: Finding | Control) -> str:
     """Returns one line with the results of a mutant or of a control."""
     if isinstance(what, Control):
         state = "passed" if not what.red else f"FAILED: {what.red[0]}"
-        return f"control, {what.focus or 'general'}: {what.seeds} {what.unit}, {state}"
+        return f"control, {what.focus or 'general'}: {what.seeds} seeds, {state}"
     low, high = what.interval
     verdict = what.verdict.upper() if what.verdict == NOT_CAUGHT else what.verdict
-    if what.mutant.family == LOCAL:
-        return f"{what.mutant.name:34} {verdict:10} {what.mutant.probe}: {what.message or 'all is well'}"
     text = f"{what.mutant.name:34} {verdict:10} {what.detections:4} of {what.seeds:4} seeds"
     if what.mutant.family == HARNESS:
         return f"{text}  {what.message}{_remarks(what)}"
@@ -273,20 +268,18 @@ def text(table: Table) -> list[str]:
     lines = [line(finding) for finding in table.findings]
     lines += [f"  replay: {finding.replay}" for finding in table.findings if finding.replay][:3]
     lines += [line(control) for control in table.controls]
-    if table.protocol != LOCAL:
-        lines.append("in brackets: 95 % confidence intervals (Wilson)")
+    lines.append("in brackets: 95 % confidence intervals (Wilson)")
     return lines + summary(table)
 
 
 def summary(table: Table) -> list[str]:
     """Returns the summary lines at the end of the table."""
     caught = sum(finding.caught for finding in table.findings)
-    unit = "attacks" if table.protocol == LOCAL else "seeds"
     seeds = sum(finding.seeds for finding in table.findings)
     red = sum(len(control.red) for control in table.controls)
     lines = [
-        f"{caught} of {len(table.findings)} mutants caught on {seeds:,} {unit}; control: "
-        f"{sum(control.seeds for control in table.controls):,} {unit}, {red or 'none'} failed; {table.seconds:.0f} s"
+        f"{caught} of {len(table.findings)} mutants caught on {seeds:,} seeds; control: "
+        f"{sum(control.seeds for control in table.controls):,} seeds, {red or 'none'} failed; {table.seconds:.0f} s"
     ]
     for verdict, message in (
         (CRASHES, "no check reports them, but a node crashes"),
@@ -320,15 +313,13 @@ def as_json(table: Table) -> dict[str, Any]:
 
 def objections(table: Table) -> dict[str, int]:
     """Returns check -> number of mutants. A mutant counts for a check that was the first to report it in at least one seed.
-    Mutants of the test harness, and those that run as real processes, do not count."""
+    Mutants of the test harness do not count."""
     found = Counter(name for finding in table.findings if finding.mutant.family == CORE for name in finding.by)
     return dict(sorted(found.items(), key=lambda item: (-item[1], item[0])))
 
 
 def markdown(table: Table) -> list[str]:
     """Returns the results as tables in Markdown."""
-    if table.protocol == LOCAL:
-        return [*_of_probes(table), "", *summary(table)]
     lines = [
         "| mutant | what is removed | stands for | caught by (first to report) | first seed | per 1,000 seeds [95 %] | focus |",
         "|---|---|---|---|---|---|---|",
@@ -356,15 +347,6 @@ def markdown(table: Table) -> list[str]:
     lines += ["", "| oracle or checker | mutants that it was the first to detect |", "|---|---|"]
     lines += [f"| {name} | {count} |" for name, count in objections(table).items()]
     return [*lines, "", *summary(table)]
-
-
-def _of_probes(table: Table) -> list[str]:
-    lines = ["| mutant | what is removed | stands for | probe | what it says |", "|---|---|---|---|---|"]
-    for finding in table.findings:
-        mutant = finding.mutant
-        message = (("" if finding.caught else f"**{finding.verdict}** ") + _prose(finding.message)).rstrip()
-        lines.append(_row(mutant, _prose(mutant.bug), _code(mutant.probe), message))
-    return lines
 
 
 def _row(mutant: Mutant, *cells: str) -> str:

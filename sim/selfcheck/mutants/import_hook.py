@@ -11,7 +11,6 @@ import importlib.machinery
 import importlib.util
 import runpy
 import sys
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from multiprocessing import parent_process
 from types import CodeType, ModuleType
@@ -20,8 +19,7 @@ from typing import Any
 from consensus.moved import SourceLoader
 from sim.installation import ROOT
 from sim.selfcheck.mutants import reach
-from sim.selfcheck.mutants.catalogue import Mutant, MutantError, mutate, pick, random_change
-from sim.selfcheck.mutants.conditions import watched
+from sim.selfcheck.mutants.catalogue import Mutant, MutantError, mutate, pick
 
 
 class _Loader(SourceLoader):
@@ -103,18 +101,6 @@ def activate(*names: str) -> Finder | None:
     finder = Finder(pick(names))
     finder.install()
     return finder
-
-
-def watch(*names: str) -> None:
-    """Record the values of the conditions that random mutants (each changes one condition in the code) would change
-    (`sim.selfcheck.mutants.conditions.noted`). The mutants are not applied, so the behaviour of the code stays the same."""
-    if not names:
-        return
-    spans = defaultdict(list)
-    for change in map(random_change, names):
-        spans[change.file].append(change.span)
-    texts = {file: watched((ROOT / file).read_text(encoding="utf-8"), file, found) for file, found in spans.items()}
-    sys.meta_path.insert(0, Finder([], texts))
 
 
 def without_mutants(words: Sequence[str]) -> list[str]:

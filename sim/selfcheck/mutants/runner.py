@@ -4,7 +4,6 @@ tries one way after another, and `in_parallel` does so for many mutants. Every w
 Then the control runs: the unchanged source repeats every run of any mutant, and must pass all of them.
 """
 
-import json
 import os
 import subprocess
 import sys
@@ -13,12 +12,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import as_completed
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from sim import installation
 from sim.engine import threads
 from sim.installation import ROOT
-from sim.selfcheck.mutants.catalogue import CORE, HARNESS, LOCAL, Mutant, MutantError, focus_of, load, mutate, pick
+from sim.selfcheck.mutants.catalogue import CORE, HARNESS, Mutant, MutantError, focus_of, load, mutate, pick
 from sim.selfcheck.mutants.findings import Control, Finding, Table, Terms, seed_factor
 from sim.selfcheck.mutants.worker import ERROR, HANGS, MAX_HANGS, NO_LIMIT_S, TIMEOUT_S, Order, Row, is_caught, run_order
 
@@ -28,8 +27,6 @@ ENOUGH: Final = 3
 """With fewer relevant seeds, a mutant of the harness does not count as caught."""
 MAX_SEEDS: Final = 60
 """The largest number of seeds that the intact harness runs to find relevant ones. A focus may multiply it (`times`)."""
-GRACE_S: Final = 15
-"""Additional seconds for a probe to clean up after its own time limit."""
 TESTS: Final = (
     "tests/node", "--ignore=tests/node/io", "--ignore=tests/node/ranking", "--ignore=tests/node/admin", "tests/consensus",
     "tests/sim/virtual/test_cost_of_an_update.py",
@@ -111,14 +108,6 @@ def _check_source(mutant: Mutant) -> None:
 
 def _run_controls(table: Table, jobs: int, on_result: Callable[[Control], None]) -> None:
     """Run the unchanged source. Its results go into the table as they come, so that an interruption loses none."""
-
-    def keep(control: Control) -> None:
-        table.controls.append(control)
-        on_result(control)
-
-    if table.protocol == LOCAL:
-        in_parallel(_probe_control, dict.fromkeys(finding.mutant.probe for finding in table.findings), jobs, keep)
-        return
     counts = _seeds_by_focus(table.findings)
     table.controls = [Control(focus) for focus in counts]
     in_parallel(lambda one: _fill(one, table.terms.first, counts[one.focus], table.protocol), table.controls, jobs, on_result)
@@ -204,11 +193,6 @@ def by_unit_tests(finding: Finding, terms: Terms) -> None:
     if not finding.test:
         test = failing_test(mutant.name, terms.budget)
         finding.test, finding.tests_truncated = test or "", test is None
-
-
-def tests_of(protocol: str) -> tuple[str, ...]:
-    """Returns the arguments of pytest for the tests that may notice a change of a protocol or of a node."""
-    return (*TESTS, f"--ignore=tests/consensus/{'bft' if protocol == 'raft' else 'raft'}")
 
 
 def failing_test(mutant: str, seconds: float, tests: Sequence[str] = TESTS) -> str | None:
@@ -306,59 +290,5 @@ def _shows(mutant: Mutant, witness: Mutant | None, row: Row) -> bool:
     return mutant.check == "caught" or bool(row["oracle"].startswith(mutant.label))
 
 
-# --------------------------------------------------------------------------------------------------------------- real processes
-
-
-def by_probe(finding: Finding, terms: Terms) -> None:
-    """Let the mutant's probe (`sim.selfcheck.probes`) attack real nodes. Each probe has its own time limit. If it cannot be run,
-    the mutant does not count as caught."""
-    mutant, finding.seeds = finding.mutant, 1
-    mutate([mutant])  # a mutant that no longer fits the source would look like a node that does not start
-    said = attack(mutant.probe, [mutant.name])
-    finding.message, finding.judged = said["objection"] or said["error"], not said["error"]
-    if said["objection"]:
-        finding.caught, finding.detections = True, 1
-        finding.by[mutant.probe] += 1
-    elif said["error"]:
-        finding.odd["could not be attacked"] += 1
-
-
-def _probe_control(probe: str) -> Control:
-    said = attack(probe, [])
-    message = said["objection"] or said["error"]
-    return Control(probe, 1, "attack", [message] if message else [])
-
-
-def attack(probe: str, mutants: Sequence[str]) -> dict[str, Any]:
-    """Run a probe against these mutants, or against intact nodes if `mutants` is empty. Returns `{objection, error}`: what the
-    probe found wrong with the nodes, and why the probe could not be run. Both are empty if all is well. Raises MutantError for an
-    unknown probe.
-
-    The attack runs in a process of its own. When that ends, even by a crash, its nodes are stopped, too."""
-    # Imported here because it is slow, and other commands do not need it.
-    from sim.selfcheck.probes.catalogue import find
-    from sim.selfcheck.probes.probe import ProbeError
-
-    try:
-        seconds = find(probe).seconds + GRACE_S
-    except ProbeError as error:
-        raise MutantError(f"{', '.join(mutants) or 'the control'}: {error}") from None
-    names = [word for name in mutants for word in ("--mutant", name)]
-    command = [sys.executable, "-m", "sim.selfcheck.probes", probe, "--json", *names]
-    try:
-        done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=seconds, check=False)
-    except subprocess.TimeoutExpired:
-        return {"objection": "", "error": f"killed after {seconds:g} s"}
-    try:
-        said: dict[str, Any] = json.loads(done.stdout)
-    except ValueError:
-        return {"objection": "", "error": f"the probe failed: {done.stderr[-500:]}"}
-    return said
-
-
-WAYS: Final[dict[str, tuple[Way, ...]]] = {
-    CORE: (by_seeds, by_scopes, by_unit_tests),
-    HARNESS: (by_lost_ability,),
-    LOCAL: (by_probe,),
-}
+WAYS: Final[dict[str, tuple[Way, ...]]] = {CORE: (by_seeds, by_scopes, by_unit_tests), HARNESS: (by_lost_ability,)}
 """`Mutant.family` -> the ways in which its mutants may be caught, in the order in which they are tried."""

@@ -17,7 +17,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from functools import partial
 from importlib import import_module
@@ -29,7 +29,6 @@ from node import system
 from sim.explore.time_limit import Hung, limited
 from sim.installation import ROOT
 from sim.selfcheck.mutants.catalogue import (
-    ANY,
     EXPLORE,
     LIVENESS,
     SAFETY,
@@ -40,8 +39,7 @@ from sim.selfcheck.mutants.catalogue import (
     machine_of,
     pick,
 )
-from sim.selfcheck.mutants.conditions import noted
-from sim.selfcheck.mutants.import_hook import activate, watch
+from sim.selfcheck.mutants.import_hook import activate
 from sim.selfcheck.mutants.reach import has_run
 
 if TYPE_CHECKING:
@@ -75,7 +73,6 @@ Row = dict[str, Any]
   progress), `crash`, `hangs`, or `error` (the test harness failed).
 - `oracle`: the check that failed. `text`: the error. `crash`: the exception in a node, if there was one.
 - `details`: counters of the run. `trace_hash`: hash of all messages and answers. `cpu_s`: CPU time in seconds.
-- `values`: `[file, span, value]` for each value of a watched condition.
 - `ran`: whether the code that the mutants change has run in this worker so far (`sim.selfcheck.mutants.reach`).
 
 With `Order.search`, the rows are those of `_explorations`."""
@@ -98,8 +95,6 @@ class Order:
     """End after this many seconds; with `search`, of CPU time."""
     timeout_s: float = TIMEOUT_S
     """Limit on the CPU time of one seed."""
-    watched: Sequence[str] = ()
-    """Names of random mutants. They are not applied; the rows say which values their conditions had."""
     scope_s: float = 0.0
     """If no seed caught the mutant, search each scope of `sim.explore.exhaust` for this many seconds (0: do not search)."""
     search: str = ""
@@ -111,22 +106,19 @@ class Order:
 
 
 def is_caught(row: Row, purpose: str) -> bool:
-    """Whether a seed caught the mutant. `row`: the result of the seed. `purpose`: the purpose of the removed safeguard, `safety`,
-    `liveness` or `any`.
+    """Whether a seed caught the mutant. `row`: the result of the seed. `purpose`: the purpose of the removed safeguard, `safety`
+    or `liveness`.
 
     The mutant is caught if a check reported a violation. For a safeguard of liveness, a run without progress also counts, unless
-    a node raised an exception. An exception alone does not count. For a random mutant (`any`), every run that did not pass
-    counts, because `ridethrough partition explore` would report it.
+    a node raised an exception. An exception alone does not count.
     """
-    if purpose == ANY:
-        return bool(row["outcome"] != "ok")
     return row["outcome"] == "violation" or (row["outcome"] == "liveness" and purpose == LIVENESS and not row["crash"])
 
 
-def run_order(order: Order) -> Iterator[Row]:
+def run_order(order: Order, program: Sequence[str] = ("sim.selfcheck.mutants.worker",)) -> Generator[Row]:
     """Carry out an order in a new process, and yield its results. Raises MutantError if a mutant cannot be applied or the process
-    fails."""
-    command = [sys.executable, "-m", "sim.selfcheck.mutants.worker"]
+    fails. `program`: the module that the process runs, and its arguments. It must call `main`."""
+    command = [sys.executable, "-m", *program]
     # A pipe that nobody reads could fill up and block the worker.
     errors = tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")  # noqa: SIM115
     worker = subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True)
@@ -174,13 +166,14 @@ def _read_lines(stream: IO[str], lines: queue.SimpleQueue[str]) -> None:
 # ---------------------------------------------------------------------------------------------------------------- in the worker
 
 
-def main() -> None:
+def main(more_fields: Callable[[], Row] = dict) -> None:
+    """Carry out the order on standard input. `more_fields` is called after each seed, and its result is added to the row."""
     system.limit_memory(MEMORY_BYTES)
     try:
         order = Order(**json.loads(sys.stdin.readline()))
         finder = activate(*order.mutants)
         for row in _carry_out(order):
-            print(json.dumps({**row, "ran": has_run(finder.files if finder else ())}), flush=True)
+            print(json.dumps({**row, **more_fields(), "ran": has_run(finder.files if finder else ())}), flush=True)
     except MutantError as error:
         print(json.dumps({"error": str(error)}), flush=True)
 
@@ -190,7 +183,6 @@ def _carry_out(order: Order) -> Iterator[Row]:
     if order.search:
         yield from _explorations(order)
         return
-    watch(*order.watched)
     caught = hung = 0
     for name, seeds in order.runs.items():
         focus = focus_of(order.protocol, name)
@@ -248,9 +240,9 @@ def _timed(seed: int | str, timeout_s: float, run: Callable[[], Row], load: Call
     except Hung as limit:
         row = _row(HANGS, "", f"more than {limit}")
     except Exception as error:
-        # The test harness itself failed. This counts as caught only for a random mutant (`is_caught`).
+        # The test harness itself failed. This does not count as caught.
         row = _row(ERROR, type(error).__name__, str(error))
-    return {"seed": seed, **row, "values": list(noted()), "cpu_s": round(time.process_time() - began, 3)}
+    return {"seed": seed, **row, "cpu_s": round(time.process_time() - began, 3)}
 
 
 # --------------------------------------------------------------------------------------------------------------- simulated runs

@@ -19,7 +19,7 @@ from sim.bench.systems.peer import call
 from sim.bench.systems.system import BenchError, LoadResults, NotOffered, Servers, batches_of_keys
 from sim.bench.throughput import Contender, with_batches
 from sim.cli.bench import command
-from sim.cli.bench.throughput import plan
+from tests.tools.benchmarks.targets_command import plan, targets
 
 
 class FakeSystem:
@@ -78,13 +78,13 @@ def test_one_trial_serves_all_repetitions(fake_etcd: FakeSystem) -> None:
 
 
 def test_the_text_and_the_page_name_the_size(fake_etcd: FakeSystem, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sim.cli.bench.throughput.plot", lambda *_: None)  # drawing takes seconds
+    monkeypatch.setattr("tests.tools.benchmarks.targets_command.plot", lambda *_: None)  # drawing takes seconds
     for folder in ("reference", "images"):
         (tmp_path / folder).mkdir()
     page, saved = tmp_path / "reference/page.md", tmp_path / "saved.json"
 
     text = bench(*BESIDE_ETCD, "--out", str(saved))
-    bench("targets", "--from", str(saved), "--page", str(page))
+    assert CliRunner().invoke(targets, ["--from", str(saved), "--page", str(page)]).exit_code == 0
 
     assert "etcd, transactions of 125" in text
     rows = [line.split(" | ") for line in page.read_text().splitlines() if " | etcd, " in line]

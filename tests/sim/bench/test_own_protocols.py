@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 from consensus import wire
 from node.io.config import plugins
 from sim.bench import protocols
-from sim.bench.page import with_section
+from sim.bench.page import SPEED_SECTION, with_section
 from sim.bench.results import Run
 from sim.bench.scale import measure_scale
 from sim.bench.wan.results import WanRun
@@ -56,14 +56,14 @@ def test_paxos_needs_two_messages_for_each_follower_and_entry() -> None:
 @pytest.mark.simulation
 def test_raft_is_simulated_with_as_many_nodes_as_it_can_have() -> None:
     problems: list[str] = []
-    assert [one.nodes for one in throughput._simulate(["raft"], problems)] == [3, 9, 25, 31]
+    assert [one.nodes for one in throughput._simulate(["raft"], (3, 9, 25, 51, 201), problems)] == [3, 9, 25, 31]
     assert not problems
 
 
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        *(((name, "--protocol", "nowhere:Mine"), "cannot import nowhere") for name in ("throughput", "recovery", "scale", "wan")),
+        *(((name, "--protocol", "nowhere:Mine"), "cannot import nowhere") for name in ("throughput", "recovery", "wan")),
         (("protocols", "--protocol", "paxos"), "give your own as module:Class"),
         (("failover", "--protocol", FIXED), "cannot fail over: when its leader is killed, the protocol needs n1"),
         (("throughput", "--protocol", "every_node_needed:EVERY_NODE", "--nodes", "4", "--dark"), "needs 4 of 4 nodes"),
@@ -111,7 +111,7 @@ def test_the_table_has_means_of_valid_runs_and_a_dash_for_what_was_not_measured(
 
 
 @pytest.mark.simulation
-def test_a_page_with_the_section_of_targets_gets_no_second_value_for_a_load(tmp_path: Path) -> None:
+def test_a_page_with_a_section_on_speed_gets_no_second_value_for_a_load(tmp_path: Path) -> None:
     for name in ("reference", "images"):
         (tmp_path / name).mkdir()
     page, stored = tmp_path / "reference/page.md", tmp_path / "result.json"
@@ -126,7 +126,7 @@ def test_a_page_with_the_section_of_targets_gets_no_second_value_for_a_load(tmp_
     assert bench("protocols", "--from", stored, "--page", page).exit_code == 0
     assert "| 8,000 | 4,000 | 1,000 |" in page.read_text()
 
-    page.write_text(with_section(page, throughput.SECTION, "the speed of Raft and BFT"))
+    page.write_text(with_section(page, SPEED_SECTION, "the speed of Raft and BFT"))
     assert bench("protocols", "--from", stored, "--page", page).exit_code == 0
     rows = re.findall(r"^\| [^|]* (\|.*\d.*\|)$", page.read_text(), re.M)
     assert rows == ["| 1 | 0.5 | 0.125 |", "| 1 | 1.5 | 4.5 |", "| 150 | 150 | 150 |"]

@@ -12,15 +12,17 @@ from click.testing import CliRunner
 from pyarrow import parquet
 
 from node.admin.tables.table_files import write_table
-from sim.bench import page, targets_section
+from sim.bench import page
 from sim.bench.loads import Load, LoadRecorder, Usage
 from sim.bench.page import plot
 from sim.bench.results import Run, Setting, compare, figures, parse_runs, summarise
 from sim.bench.statistics import mean_interval, paired_ratio, percentile, ratio
 from sim.bench.systems import system
 from sim.bench.systems.system import BenchError, LoadResults
-from sim.bench.targets import ALONE, BUNDLED_DARK, MANY_UPDATES, TARGETS, Target, bft_costs
 from sim.cli.bench import command
+from tests.tools.benchmarks import targets_section
+from tests.tools.benchmarks.targets import ALONE, BUNDLED_DARK, MANY_UPDATES, TARGETS, Target, bft_costs
+from tests.tools.benchmarks.targets_command import bft_row, target_rows, targets
 
 SETTING = Setting(system="raft", version="0.1.0", nodes=3, value_bytes=256, cores=2, cores_per_server=1)
 USAGE = Usage(0.2, (0.5, 0.3, 0.3), 0.6)
@@ -106,7 +108,7 @@ def test_targets_compare_the_same_repetitions_and_leave_void_ones_out() -> None:
 def test_large_values_have_a_target_of_their_own() -> None:
     small = [*make_runs("raft", 110_000.0), *make_runs("etcd", 10_000.0)]
     large = [replace(run, value_bytes=4096) for run in (*make_runs("raft", 6_000.0), *make_runs("etcd", 4_000.0))]
-    assert [row[3] for row in page.target_rows([*small, *large])[:2]] == ["met", "missed by 50%"]
+    assert [row[3] for row in target_rows([*small, *large])[:2]] == ["met", "missed by 50%"]
 
 
 def test_a_missed_target_comes_with_its_arithmetic() -> None:
@@ -133,7 +135,7 @@ def test_bft_is_compared_with_raft_and_with_its_verifications() -> None:
     alone = replace(make_run("bft", ALONE, per_s=200.0), nodes=4, updates_per_signature=1.0)
     dark = replace(make_run("bft", BUNDLED_DARK, per_s=10_000.0), nodes=4, updates_per_signature=25.0)
     one, many = bft_costs([alone, dark, make_run("raft", ALONE, per_s=1_000.0)], {"": {"cores": 2, "verify_us": 50.0}})
-    assert page.bft_row(one)[2:] == ("0.2", "5", "20", "2,000", "0.1")
+    assert bft_row(one)[2:] == ("0.2", "5", "20", "2,000", "0.1")
     assert (many.raft, many.verifications) == (None, pytest.approx(3 / 25 + 3 * 4 / 1000))
 
 
@@ -217,8 +219,8 @@ def test_the_page_is_written_again_from_stored_results(tmp_path: Path) -> None:
     runs = [asdict(run) for run in (*make_runs("raft", 50_000.0, load=ALONE), *make_runs("nats", 10_000.0, load=ALONE))]
     result = {"environment": MACHINE, "machines": {}, "settings": SETTINGS, "missing": {}, "problems": [], "runs": runs}
     (stored := tmp_path / "stored.json").write_text(json.dumps(result))
-    arguments = ["targets", "--from", str(stored), "--page", str(tmp_path / "reference/page.md"), "--json"]
-    done = CliRunner().invoke(command.main, arguments)
+    arguments = ["--from", str(stored), "--page", str(tmp_path / "reference/page.md"), "--json"]
+    done = CliRunner().invoke(targets, arguments)
     assert done.exit_code == 0, done.output
     assert [(one["beside"], one["per_s"]["mean"]) for one in json.loads(done.stdout)["ratios"]] == [("nats", 5.0)]
     text = (tmp_path / "reference/page.md").read_text()
@@ -226,7 +228,7 @@ def test_the_page_is_written_again_from_stored_results(tmp_path: Path) -> None:
     assert (tmp_path / "images/benchmarks.svg").exists()
     for wrong in ([], {"runs": runs}, {**result, "missing": 1}, {**result, "runs": [{**runs[0], "per_s": "x"}]}):
         stored.write_text(json.dumps(wrong))
-        done = CliRunner().invoke(command.main, arguments)
+        done = CliRunner().invoke(targets, arguments)
         assert (done.exit_code, "is not a result" in done.stderr) == (2, True)
 
 
@@ -236,11 +238,6 @@ def test_a_tool_replaces_only_its_own_section_of_a_page(tmp_path: Path) -> None:
         path.write_text(page.with_section(path, tool, section) + f"\nby hand after {tool}\n")
     assert path.read_text().startswith("# Benchmarks\n\n<!-- begin: one -->\n\nold\n\n<!-- end: one -->\n\nby hand after one\n")
     assert page.with_section(path, "one", "new\n") == path.read_text().replace("old", "new")
-
-
-def test_a_page_that_an_earlier_release_wrote_keeps_no_old_figures(tmp_path: Path) -> None:
-    (tmp_path / "old.md").write_text("# Benchmarks\n\n`make bench` measures these figures and writes this page. More\n")
-    assert page.with_section(tmp_path / "old.md", "one", "new") == page.with_section(tmp_path / "missing.md", "one", "new")
 
 
 @pytest.mark.parametrize("markers", ["begin", "end", "end begin", "begin end begin end"])

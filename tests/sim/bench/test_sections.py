@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 from bench_results import MACHINE, SETTINGS
 
-from sim.bench import sections, targets_section
+from sim.bench import sections
 from sim.bench.results import Run
 from sim.bench.sections import DASH, Conditions
 from sim.bench.statistics import Interval, mean_interval
-from sim.bench.targets import ALONE, MANY_UPDATES
+from tests.tools.benchmarks import targets_section
+from tests.tools.benchmarks.targets import ALONE, MANY_UPDATES
 
 
 def around(middle: float, half: float) -> Interval:

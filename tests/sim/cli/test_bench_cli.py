@@ -39,10 +39,7 @@ def own_lock(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.Monke
         (["throughput", "--out", "x.png"], "must end in .json, .csv, .parquet, .svg or .pdf"),
         (["throughput", "--out", "/nonexistent/x.json"], "the folder of /nonexistent/x.json does not exist"),
         (["timeouts", "--plot", "/nonexistent/x.svg"], "the folder of /nonexistent/x.svg does not exist"),
-        (["targets", "--page", "/nonexistent/x.md"], "the folder of /nonexistent/x.md does not exist"),
-        (["apply", "--seed", "-1"], "-1 is not in the range"),
-        (["apply", "--seed", "2147483647"], "2147483647 is not in the range"),
-        (["check", "--seed", "-1"], "-1 is not in the range"),
+        (["throughput", "--protocol", "bft", "--simulated-nodes", "9"], "tolerates only crashes"),
     ],
 )
 def test_invalid_options_are_reported_and_the_exit_status_is_two(arguments: list[str], words: str) -> None:
@@ -51,18 +48,8 @@ def test_invalid_options_are_reported_and_the_exit_status_is_two(arguments: list
     assert words in " ".join(done.stderr.split())
 
 
-def test_a_page_of_targets_needs_a_folder_for_its_plots_before_anything_is_measured(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (tmp_path / "pages").mkdir()
-    monkeypatch.chdir(tmp_path / "pages")
-    done = CliRunner().invoke(command.main, ["targets", "--page", "page.md"])
-    assert done.exit_code == 2, done.output
-    assert f"the folder of {tmp_path}/images/benchmarks.svg does not exist" in done.stderr
-
-
 def test_with_json_an_invalid_option_is_reported_as_a_json_object() -> None:
-    done = run_inside("bench.py", "apply", "--seed", "x", "--json")
+    done = run_inside("bench.py", "reproduce", "--seed", "x", "--json")
     assert done.returncode == 2
     assert "'x' is not a valid integer" in json.loads(done.stdout)["error"]
     assert "Traceback" not in done.stderr
@@ -99,6 +86,18 @@ def test_the_results_of_other_loads_are_kept_if_one_load_has_none(monkeypatch: p
     assert found["missing"] == {"etcd": "not installed; the package etcd-server provides it"}
     problem = "nothing was acknowledged within 1 s; 1000 times: no answer. Last log lines: "
     assert found["problems"] == [f"raft, 1,000 updates in flight: {problem}"] * 2
+
+
+@pytest.mark.simulation
+def test_simulated_clusters_are_measured_beside_the_real_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(throughput.OWN, "raft", fake_system(fails_at=0))
+    words = ["throughput", "--simulated-nodes", "9", "--simulated-nodes", "3", "--seconds", "1", "--repeat", "1"]
+
+    found = json.loads(CliRunner().invoke(command.main, [*words, "--json"]).stdout)
+
+    assert found["runs"]
+    assert [(one["protocol"], one["nodes"]) for one in found["simulated"]] == [("raft", 3), ("raft", 9)]
+    assert "messages/entry" in CliRunner().invoke(command.main, words).stdout
 
 
 def fake_system(fails_at: int) -> throughput.Open:
@@ -156,12 +155,3 @@ def test_a_short_run_of_nats_names_what_it_does_not_offer(tmp_path: Path) -> Non
     assert results.problems == []
     assert [(run.load, run.failed) for run in results.runs] == [("10 updates in flight", 0)]
     assert list(results.missing) == ["nats, 7 nodes", "nats, 10 linearizable reads in flight"]
-
-
-def test_a_page_with_half_a_section_is_refused_before_anything_is_measured(tmp_path: Path) -> None:
-    for folder in ("reference", "images"):
-        (tmp_path / folder).mkdir()
-    (page := tmp_path / "reference/page.md").write_text("<!-- begin: ridethrough bench targets -->\nmine\n")
-    done = CliRunner().invoke(command.main, ["targets", "--page", str(page)])
-    assert done.exit_code == 2
-    assert "cannot take the results" in " ".join(done.output.split())

@@ -20,7 +20,7 @@ ROOT = Path(__file__).parents[3]
 STANDIN = [sys.executable, str(ROOT / "tests" / "sim" / "local" / "standin.py"), "{config}"]
 
 
-@pytest.mark.parametrize("words", [["cluster.py", "start"], ["drill.py", "run"], ["bench.py", "apply"], ["check_history.py"]])
+@pytest.mark.parametrize("words", [["cluster.py", "start"], ["drill.py", "run"], ["bench.py", "wan"], ["check_history.py"]])
 def test_scripts_and_their_subcommands_accept_the_short_option_for_help(words: list[str]) -> None:
     check_help(run_inside(*words, "-h"), words)
 

@@ -12,11 +12,10 @@ import click
 import pytest
 
 from sim import invocation
-from sim.cli import crash_test, model_commands
+from sim.cli import model_commands
 from sim.cli.command_line import HELP
-from sim.cli.groups import SELF_CHECKS, TaskGroup, entries
+from sim.cli.groups import TaskGroup, entries
 from sim.cli.launch import TOOLS, main, ridethrough
-from sim.crash.subjects.subject import CrashTestError
 
 ROOT: Final = Path(__file__).parents[3]
 COLUMNS: Final = 80
@@ -70,21 +69,14 @@ def test_every_long_list_of_commands_has_sections() -> None:
 
 
 @pytest.mark.parametrize("words", GROUPS)
-def test_a_group_shows_each_summary_whole_on_one_line_and_its_self_checks_last(words: str) -> None:
+def test_a_group_shows_each_summary_whole_on_one_line(words: str) -> None:
     sections = GROUPS[words].sections
     shown = help_of(words)
     assert max(map(len, shown.splitlines())) <= COLUMNS
-    assert SELF_CHECKS not in list(sections)[:-1]
     for title, section in sections.items():
         rows = "".join(rf"\n  {entry.name} +{re.escape(entry.summary)}" for entry in section)
         assert re.search(f"{title}:{rows}", shown), shown
         assert all(STYLE.fullmatch(entry.summary) for entry in section)
-
-
-def test_the_help_of_bench_ends_with_the_commands_that_few_researchers_need() -> None:
-    last_section = help_of("bench").partition(f"{SELF_CHECKS}:\n")[2]
-
-    assert [line.split()[0] for line in last_section.splitlines()] == ["targets", "cluster", "payload", "scale", "apply", "check"]
 
 
 def test_no_summary_of_a_small_group_is_cut_off() -> None:
@@ -161,20 +153,6 @@ def test_with_json_each_tool_reports_its_own_errors_and_ctrl_c(call: Any, monkey
     monkeypatch.setattr(TREE.get(words) or TREE[line.split()[0]], "callback", interrupt)
     code, printed = call(f"{line} --json")
     assert (code, json.loads(printed)["exit_code"], json.loads(printed)["error"]) == (130, 130, "interrupted")
-
-
-def test_partition_disk_starts_the_same_crash_test(call: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = []
-
-    def record(system: str | None, progress: object, **options: object) -> None:
-        asked.append((system, options))
-        raise CrashTestError("recorded")
-
-    monkeypatch.setattr(crash_test.crash, "run_crash_test", record)
-    for options in ("--system sqlite", "--run a --check b --cuts 3 --seed 4 --jobs 1 --seconds 2 --losses writes --out x"):
-        assert call(f"crash-test {options} --json") == call(f"partition disk {options} --json")
-        assert asked.pop() == asked.pop()
-    assert "--system" not in help_of("partition disk")
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,6 @@ CHECKED_LATER: Final = {
     "cluster deploy": "--stop --lie",
     "cluster committee": "--stop --lie",
     "crash-test": "--seconds --timeout --size --cut --cuts",
-    "partition disk": "--seconds --timeout --size --cut",
     "partition twins": "--stop --lie --twins --scenario",
     "partition byzzfuzz": "--stop --lie",
 }
@@ -45,12 +44,10 @@ OPEN_ENDED: Final = {
     "partition shrink": "--budget",
     "partition twins": "--scenarios --seed --first --minutes --stop-after",
     "partition byzzfuzz": "--seeds --seed --first --minutes --stop-after",
-    "partition mutants": "--draw --first --stop",
-    "partition disk": "--seed",
+    "partition mutants": "--first --stop",
     "crash-test": "--seed",
     "check-history": "--budget",
     "bench reproduce": "--seed",
-    "bench check": "--seed",
 }
 """These only say when to stop or what to select. Nothing of their size is made."""
 
@@ -170,12 +167,11 @@ def test_a_bug_keeps_its_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
 
 SHORT_RUNS: Final = {
     "bench wan": "--repeat 1 --seconds 0.5 --rate 2 --client us-east-1",
-    "bench apply": "--interactions 1000 --batch 256",
     "partition twins": "--jobs 1 --scenarios 1",
     "partition byzzfuzz": "--jobs 1 --seeds 1",
 }
 """Commands that need no cluster, with the options that keep them short."""
-COSTLY: Final = ("--jobs", "--repeat", "--seconds", "--rate", "--interactions", "--scenarios", "--seeds")
+COSTLY: Final = ("--jobs", "--repeat", "--seconds", "--rate", "--scenarios", "--seeds")
 """At their upper bounds, these take too much time or too many processes for a test."""
 
 

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 from click.testing import CliRunner
-
 from sim.cli.partition.disk import disk
+
 from sim.crash.choose.drawn_cuts import draw_cuts
 from sim.crash.cut.job import Outcome
 from sim.crash.explain.timeline import timeline, unsynced_files

@@ -1,5 +1,4 @@
-"""Benchmark: how fast one core trains the ranking model, ranks items and computes digests, and how fast it updates the key-value
-store. Measures only the state machines, without log or network."""
+"""Benchmark: how fast one core trains the ranking model, ranks items and computes digests, without log or network."""
 
 import statistics
 from dataclasses import asdict, dataclass
@@ -7,10 +6,8 @@ from time import perf_counter_ns
 from typing import Any, Final, TypedDict
 
 from node import ranking
-from node.kv import KvMachine, put
 from node.ranking import ModelSettings, RankingSettings, commands, queries
 from sim.bench.machine import HostDescription, environment
-from sim.bench.systems.system import key, keys_for
 from sim.workload.stream import Stream
 from sim.workload.synthetic import synthetic
 
@@ -143,14 +140,3 @@ def run(interactions: int = 100_000, batches: tuple[int, ...] = (4, 16, 64, 256)
     """Returns the results for each batch size (interactions per command), and the environment."""
     figures = [asdict(measure_apply(interactions, batch, seed, model=model)) for batch in batches]
     return {"environment": environment(), "apply": figures}
-
-
-def apply_cost_us(size: int) -> float:
-    """Returns the median time in microseconds that the key-value store needs for an update of `size` bytes."""
-    machine, keys, times = KvMachine(), keys_for(size), []
-    for first in range(0, 20_000, 500):
-        commands = [put(key(number % keys), bytes(size)) for number in range(first, first + 500)]
-        began = perf_counter_ns()
-        machine.apply(commands)
-        times.append((perf_counter_ns() - began) / 1e3 / len(commands))
-    return round(statistics.median(times), 3)

@@ -1,12 +1,12 @@
-"""The command `ridethrough bench apply`."""
+"""The command `apply`."""
 
 import json
 
 import click
 
 from node.io.terminal import echo
-from sim.bench import apply as apply_bench
 from sim.cli.bench.output import show_environment, show_table
+from tests.tools.benchmarks import apply as apply_bench
 
 
 @click.command("apply")

@@ -1,4 +1,4 @@
-"""The command `ridethrough bench check`."""
+"""The command `check`."""
 
 import json
 import sys
@@ -7,9 +7,9 @@ import click
 
 from node.admin.console import Console
 from node.io.terminal import echo
-from sim.bench import check as check_bench
 from sim.cli.bench.output import console, show_environment, show_table
 from sim.cli.command_line import Finite
+from tests.tools.benchmarks import check as check_bench
 
 
 @click.command()

@@ -1,4 +1,4 @@
-"""The section that `bench targets` writes into a page: our Raft beside its competitors, and our BFT beside our Raft."""
+"""The section that the command `targets` writes into a page: our Raft beside its competitors, and our BFT beside it."""
 
 import re
 from collections.abc import Sequence
@@ -9,8 +9,9 @@ from node.io.config.config import RAFT
 from node.wording import counted
 from sim.bench import batches, page, sections
 from sim.bench.batches import BATCHED
+from sim.bench.ratios import LoadRatios, beside_competitors
 from sim.bench.results import BenchResult, Figure, Group, Run, figures
-from sim.bench.targets import MANY_UPDATES, LoadRatios, beside_competitors, bft_costs
+from tests.tools.benchmarks.targets import MANY_UPDATES, bft_costs
 
 Row = tuple[str, ...]
 
@@ -35,7 +36,8 @@ _DIFFERENCES: Final = {
 """What an update is in each system, so that a reader can judge the comparison."""
 _BFT: Final = (
     "The BFT cluster is compared with a Raft cluster that tolerates as many stopped nodes. The limit is the throughput that it "
-    "would have if all cores did nothing but [verify the signatures that the protocol needs](bench-command.md#targets)."
+    "would have if all cores did nothing but "
+    "[verify the signatures that the protocol needs](../../tests/tools/benchmarks/targets.py)."
 )
 
 
@@ -54,8 +56,8 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
         notes.append(f"The repetitions ran on these machines: {machines}.")
     return sections.joined(
         "## Throughput and latency",
-        "`ridethrough bench targets --page FILE` [measures this](bench-command.md#targets) and writes this section. "
-        f"{conditions.paragraph()}",
+        "In a clone, `python -m tests.tools targets --page FILE` writes this section. It measures "
+        f"[as `bench throughput` does](bench-command.md#throughput). {conditions.paragraph()}",
         "Unless a row says otherwise, values have 256 bytes, and a cluster has three nodes, or four with BFT. "
         f"{conditions.legend()}",
         "### Beside competitors",

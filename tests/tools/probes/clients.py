@@ -7,7 +7,7 @@ import trio
 from node.io.client.client import open_client
 from node.kv import get
 from node.protocol import Consistency
-from sim.selfcheck.probes.probe import Probe, Target
+from tests.tools.probes.probe import Probe, Target
 
 ATTEMPTS: Final = 4
 """The probe goes on until the stale node has been asked this often. Not all of these answers may reach the caller, but on a busy
@@ -32,4 +32,4 @@ async def node_without_peers(target: Target) -> str:
     return f"all {stale} answers of a stale node were accepted, beside two fresh nodes" if stale == ATTEMPTS else ""
 
 
-PROBES: Final = (Probe(node_without_peers, nodes=3, tests_client=True),)
+PROBES: Final = (Probe(node_without_peers, mutants=["stale-node-is-as-good"], nodes=3, tests_client=True),)

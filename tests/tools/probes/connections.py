@@ -15,7 +15,7 @@ from node.io.net.frames import FrameStream, HandshakeError
 from node.kv import get, put
 from node.protocol import SPEAKS_FOR, Answer, Goodbye, Ping, Pong, Query
 from sim.local.folder.ports import HOST
-from sim.selfcheck.probes.probe import Probe, Target, until_idle
+from tests.tools.probes.probe import Probe, Target, until_idle
 
 ENOUGH_S: Final = 2.0
 """Time in which a node answers a simple query, even on a busy machine."""
@@ -136,10 +136,10 @@ async def frames_of_empty_maps(target: Target) -> str:
 
 
 PROBES: Final = (
-    Probe(peer_with_a_clients_certificate),
-    Probe(client_for_another),
-    Probe(silent_strangers),
-    Probe(client_that_never_reads),
-    Probe(client_with_many_connections, settings={"limits": {"max_clients": 20}}),
-    Probe(frames_of_empty_maps),
+    Probe(peer_with_a_clients_certificate, mutants=["client-speaks-as-a-peer"]),
+    Probe(client_for_another, mutants=["client-speaks-for-another"]),
+    Probe(silent_strangers, mutants=["strangers-keep-their-places"]),
+    Probe(client_that_never_reads, mutants=["client-may-leave-all-unread"]),
+    Probe(client_with_many_connections, mutants=["one-client-takes-all-places"], settings={"limits": {"max_clients": 20}}),
+    Probe(frames_of_empty_maps, mutants=["nonsense-is-decoded"]),
 )

@@ -17,8 +17,8 @@ from node.io.http.limits import Limits
 from node.kv import get, put
 from node.protocol import Query
 from sim.local.folder.ports import HOST
-from sim.selfcheck.probes.connections import ENOUGH_S, QUERY_TIMEOUT_US, answered
-from sim.selfcheck.probes.probe import Probe, ProbeError, Target
+from tests.tools.probes.connections import ENOUGH_S, QUERY_TIMEOUT_US, answered
+from tests.tools.probes.probe import Probe, ProbeError, Target
 
 
 async def _ask(target: Target, method: str, path: str, body: str = "") -> trio.SocketStream:
@@ -185,10 +185,14 @@ async def full_disk(target: Target) -> str:
 
 
 PROBES: Final = (
-    Probe(callers_that_have_left, machine="ranking"),
-    Probe(more_than_a_node_can_rank, machine="ranking"),
-    Probe(storm_of_newcomers, nodes=1),
-    Probe(requests_without_a_quorum, nodes=2),
-    Probe(answers_that_nobody_reads, settings={"limits": {"connection_bytes": 16 << 20, "max_command_bytes": 2 << 20}}),
-    Probe(full_disk, disk_mb=60),
+    Probe(callers_that_have_left, mutants=["ranks-for-nobody"], machine="ranking"),
+    Probe(more_than_a_node_can_rank, mutants=["refuses-when-busy"], machine="ranking"),
+    Probe(storm_of_newcomers, mutants=["newcomers-displace-each-other"], nodes=1),
+    Probe(requests_without_a_quorum, mutants=["health-checks-stand-in-line", "waiting-requests-keep-their-places"], nodes=2),
+    Probe(
+        answers_that_nobody_reads,
+        mutants=["connections-hold-what-they-like"],
+        settings={"limits": {"connection_bytes": 16 << 20, "max_command_bytes": 2 << 20}},
+    ),
+    Probe(full_disk, mutants=["full-disk-is-a-broken-disk", "write-without-space-is-left-out"], disk_mb=60),
 )

@@ -157,6 +157,8 @@ class Probe:
 
     attack: Attack
     _: KW_ONLY
+    mutants: Sequence[str] = ()
+    """The names of the mutants in the folder `mutants/` that it must notice."""
     nodes: int = 1
     machine: str = "kv"
     settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
@@ -172,7 +174,7 @@ class Probe:
 
     @property
     def name(self) -> str:
-        """The name of the attack function. Mutants, which are bugs inserted on purpose, name the probe that must find them."""
+        """The name of the attack function."""
         return str(getattr(self.attack, "__name__", ""))
 
     @property
@@ -203,8 +205,8 @@ exec "$@"
 
 
 def command(mutants: Sequence[str], disk_mb: int = 0) -> list[str]:
-    """Returns the command line of a node, with these mutants (`sim.selfcheck.mutants.catalogue`) applied. `{config}` stands for
-    its configuration file. `disk_mb`: see `Probe`."""
+    """Returns the command line of a node, with these mutants (`FILE.toml:NAME`) applied. `{config}` stands for its
+    configuration file. `disk_mb`: see `Probe`."""
     line = DEFAULT_COMMAND
     if mutants:
         hook = [*module_command("sim.selfcheck.mutants.import_hook"), ",".join(mutants)]

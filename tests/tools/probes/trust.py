@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from node.io.security import certificates
 from node.io.security.tls import TlsStream
 from sim.local.folder import renewing
-from sim.selfcheck.probes.connections import answered
-from sim.selfcheck.probes.probe import Probe, ProbeError, Target
+from tests.tools.probes.connections import answered
+from tests.tools.probes.probe import Probe, ProbeError, Target
 
 
 async def expired_certificate(target: Target) -> str:
@@ -108,10 +108,10 @@ async def strangers_over_https(target: Target) -> str:
 
 
 PROBES: Final = (
-    Probe(expired_certificate),
-    Probe(revoked_certificate),
-    Probe(renewed_certificate),
-    Probe(clock_behind),
-    Probe(foreign_web_page),
-    Probe(strangers_over_https, https=True),
+    Probe(expired_certificate, mutants=["expired-certificate-is-good"]),
+    Probe(revoked_certificate, mutants=["revoked-certificate-is-good", "revocation-spares-open-connections"]),
+    Probe(renewed_certificate, mutants=["renewal-needs-a-restart"]),
+    Probe(clock_behind, mutants=["clock-must-be-right"]),
+    Probe(foreign_web_page, mutants=["web-pages-may-write"]),
+    Probe(strangers_over_https, mutants=["https-serves-any-role", "https-serves-any-cluster"], https=True),
 )

@@ -80,7 +80,7 @@ def edit(text: str, change: Change) -> tuple[str, str]:
     start, end = change.span
     first = data.rfind(b"\n", 0, start) + 1
     last = data.find(b"\n", end)
-    while data.count(data[first:last]) > 1:
+    while data.count(data[first:last].lstrip(b"\n")) > 1:  # a mutant's file drops empty lines at the beginning
         first = data.rfind(b"\n", 0, first - 1) + 1
     return data[first:last].decode(), (data[first:start] + change.after.encode() + data[end:last]).decode()
 
@@ -251,4 +251,4 @@ def watched(text: str, file: str, spans: Iterable[Span]) -> str:
         parts += [data[done:place], insert.encode()]
         done = place
     changed = b"".join([*parts, data[done:]]).decode()
-    return f"from sim.selfcheck.mutants.conditions import note as _note\n{changed}"
+    return f"from tests.tools.random_mutants.conditions import note as _note\n{changed}"

@@ -5,7 +5,7 @@ There is one TOML file for each source file that has such changes: `node/queries
 function has this condition several times: which one is meant, from 1; `after`, a list of texts that may replace the condition;
 `reason`, why no user and no other node can notice a harmful difference. Line breaks and indentation in the texts do not count.
 
-`python -m sim.selfcheck.mutants.equivalent` prints them as tables in Markdown.
+`python -m tests.tools.random_mutants.equivalent` prints them as tables in Markdown.
 """
 
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ from node.io.documents import MissingFile, read_toml
 from node.io.terminal import echo
 from sim.installation import ROOT
 from sim.selfcheck.mutants.catalogue import MutantError
-from sim.selfcheck.mutants.conditions import Change
+from tests.tools.random_mutants.conditions import Change
 
 FOLDER: Final = ROOT / "tests" / "mutants" / "equivalent"
 

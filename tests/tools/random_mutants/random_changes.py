@@ -1,4 +1,4 @@
-"""Tests random mutants, in which one condition is changed (`sim.selfcheck.mutants.conditions`).
+"""Tests random mutants, in which one condition is changed (`tests.tools.random_mutants.conditions`).
 
 The control comes first: the unchanged source runs a series of seeds (the *general campaign*), and then some seeds with each
 focus. It also reports which values each drawn condition had in each run. So a mutant repeats only the runs in which its change
@@ -11,28 +11,20 @@ lists the other ways to catch it.
 import threading
 import time
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
 from sim import invocation
-from sim.selfcheck.mutants import equivalent
-from sim.selfcheck.mutants.catalogue import (
-    ANY,
-    EXPLORE,
-    RANDOM,
-    Mutant,
-    MutantError,
-    focuses,
-    instrument_of,
-    pick,
-    random_change,
-    show,
-)
-from sim.selfcheck.mutants.conditions import Change, Span
+from sim.selfcheck.mutants.catalogue import EXPLORE, Mutant, MutantError, focuses, instrument_of, show
 from sim.selfcheck.mutants.findings import CAUGHT, NOT_TESTED, TESTED
-from sim.selfcheck.mutants.runner import SCOPE_S, failing_test, in_parallel, pursue, tests_of
+from sim.selfcheck.mutants.runner import SCOPE_S, TESTS, failing_test, in_parallel, pursue
 from sim.selfcheck.mutants.worker import HANGS, Order, Row, run_order
+from tests.tools.random_mutants import equivalent
+from tests.tools.random_mutants.conditions import Change, Span
+from tests.tools.random_mutants.mutants import RANDOM, random_change, random_mutant, save
+from tests.tools.random_mutants.watching import run_watched
 
 Run = tuple[str, int]
 """(focus, seed). An empty focus stands for the general campaign."""
@@ -41,7 +33,7 @@ SAME, NOT_RUN = "same behaviour", "never evaluated"
 RESULTS: Final = (CAUGHT, TESTED, SURVIVED, EQUIVALENT, SAME, NOT_RUN, NOT_TESTED)
 """The results of a random mutant. `only by a test`: no run failed, but a unit test did. `survived`: some runs differ from the
 control's, but no check failed. `equivalent`: no run failed, and it is known why the change is no bug
-(`sim.selfcheck.mutants.equivalent`). `same behaviour`: on all seeds, every message and answer was the same as in the control.
+(`equivalent.py`). `same behaviour`: on all seeds, every message and answer was the same as in the control.
 `never evaluated`: no seed evaluated the condition. `not tested`: no run differed, but the time was up before the last one."""
 LONGEST_S: Final = 6.0
 """Limit on the CPU time of each run of the control, in seconds. Slower runs are left out. After `MAX_HANGS` slower runs
@@ -132,7 +124,7 @@ class Control:
 @dataclass(slots=True, frozen=True, kw_only=True)
 class Draw:
     """Which random mutants are tested, and how. `draw`: the number of the draw, which determines the order of all possible
-    changes (`sim.selfcheck.mutants.conditions`). `count`: how many changes are tested, from the first on. `first`: the first
+    changes (`tests.tools.random_mutants.conditions`). `count`: how many changes are tested, from the first on. `first`: the first
     seed. `budget`: time limit in seconds for the seeds of a mutant. Its unit tests may take three times as long."""
 
     protocol: str
@@ -165,7 +157,7 @@ def run_control(draw: Draw, jobs: int, control: Control) -> None:
 
     def run(part: int) -> None:
         runs = {focus: seeds[part::jobs] for focus, seeds in draw.runs.items()}
-        for row in run_order(Order(protocol=draw.protocol, runs=runs, timeout_s=LONGEST_S, watched=draw.names)):
+        for row in run_watched(Order(protocol=draw.protocol, runs=runs, timeout_s=LONGEST_S), draw.names):
             with adding:
                 control.take(row)
 
@@ -180,52 +172,46 @@ def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
 
 def _by_seeds(control: Control, fate: Fate, draw: Draw) -> None:
     """Repeat runs of the control until one catches the mutant or the time is up."""
-    name = fate.mutant.name
-    relevant, fate.evaluated = control.relevant(random_change(name))
+    relevant, fate.evaluated = control.relevant(random_change(fate.mutant.name))
     fate.result = SAME if fate.evaluated else NOT_RUN
+    if not relevant:
+        return
+
     timeout_s = SLOWER * max(1.0, control.slowest_s)
-    for row in (
-        run_order(
-            Order(
-                protocol=draw.protocol,
-                mutants=[name],
-                runs=relevant,
-                stop=1,
-                purpose=ANY,
-                budget=draw.budget,
-                timeout_s=timeout_s,
-            )
-        )
-        if relevant
-        else ()
-    ):
-        fate.cpu_s += row["cpu_s"]
-        fate.runs += 1
-        focus = f":{row['focus']}" if row["focus"] else ""
-        replay = f"{invocation.command('partition')} replay {row['seed']} --mutant {name}{focus}"
-        if row["outcome"] != "ok":
-            fate.catch(row, replay)
-            return
-        if row["trace_hash"] != control.hashes[row["focus"], row["seed"]]:
-            fate.result = SURVIVED
-            fate.different += 1
-            fate.replay = fate.replay or replay
+    order = Order(protocol=draw.protocol, mutants=[save(fate.mutant)], runs=relevant, budget=draw.budget, timeout_s=timeout_s)
+    with closing(run_order(order)) as rows:  # ends the worker at the first catch
+        for row in rows:
+            fate.cpu_s += row["cpu_s"]
+            fate.runs += 1
+            if row["outcome"] != "ok":
+                fate.catch(row, _replay(fate.mutant, row))
+                return
+            if row["trace_hash"] != control.hashes[row["focus"], row["seed"]]:
+                fate.result = SURVIVED
+                fate.different += 1
+                fate.replay = fate.replay or _replay(fate.mutant, row)
+
     fate.truncated = fate.runs < sum(map(len, relevant.values()))
     if fate.truncated and fate.result == SAME:
         fate.result = NOT_TESTED
 
 
+def _replay(mutant: Mutant, row: Row) -> str:
+    """Returns the command that repeats a run."""
+    return invocation.line("partition", "replay", row["seed"], "--mutant", save(mutant, row["focus"]))
+
+
 def _by_scopes(fate: Fate, draw: Draw) -> None:
     """Search the scopes of `ridethrough partition exhaust`, if the change is in the protocol itself. Each scope has its own time
     limit, so that of the seeds does not apply."""
-    name = fate.mutant.name
     if not (draw.scope_s and fate.mutant.files[0].startswith("consensus/")):
         return
-    for row in run_order(Order(protocol=draw.protocol, mutants=[name], scope_s=draw.scope_s)):
+    file = save(fate.mutant)
+    for row in run_order(Order(protocol=draw.protocol, mutants=[file], scope_s=draw.scope_s)):
         fate.cpu_s += row["cpu_s"]
         # Other failures do not count: the mutant may prevent the election that the scope begins with, which need not be a bug.
         if row["outcome"] == "violation":
-            fate.catch(row, f"{invocation.command('partition')} exhaust {row['seed']} --mutant {name}")
+            fate.catch(row, invocation.line("partition", "exhaust", row["seed"], "--mutant", file))
             return
 
 
@@ -234,8 +220,13 @@ def _as_equivalent(fate: Fate, draw: Draw) -> None:
         fate.result, fate.text = EQUIVALENT, argument
 
 
+def tests_of(protocol: str) -> tuple[str, ...]:
+    """Returns the arguments of pytest for the tests that may notice a change of a protocol or of a node."""
+    return (*TESTS, f"--ignore=tests/consensus/{'bft' if protocol == 'raft' else 'raft'}")
+
+
 def _by_unit_tests(fate: Fate, draw: Draw) -> None:
-    test = failing_test(fate.mutant.name, 3 * draw.budget, tests_of(draw.protocol))
+    test = failing_test(save(fate.mutant), 3 * draw.budget, tests_of(draw.protocol))
     if test:
         fate.result, fate.by = TESTED, test
     fate.truncated = fate.truncated or test is None
@@ -307,7 +298,7 @@ class Results:
 def campaign(draw: Draw, jobs: int, on_result: Callable[[str], None]) -> Results:
     """Run the control and all mutants of a draw. `on_result` is called with a line of text for each result. Raises
     MutantError."""
-    mutants = pick(draw.names, draw.protocol)
+    mutants = [random_mutant(name) for name in draw.names]
     began = time.monotonic()
     control = Control()
     results = Results(draw, control)

@@ -1,5 +1,4 @@
-"""The command `ridethrough partition sweep`: tries every change of a condition that `mutants --random` can draw, with the unit
-tests.
+"""The command `sweep`: tries every change of a condition that `random-mutants` can draw, with the unit tests.
 
 Twenty random mutants are a sample. A sweep shows whether any other sample could have a survivor.
 """
@@ -9,25 +8,22 @@ import sys
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from consensus.moved import current_file
 from node.io.documents import read_json
 from node.io.terminal import echo
-from sim import installation
 from sim.cli.command_line import TimeLimit
-from sim.cli.partition.output import fail
 from sim.engine import cores
 from sim.installation import ROOT
-from sim.selfcheck.mutants import conditions, equivalent
 from sim.selfcheck.mutants.catalogue import MutantError
-from sim.selfcheck.mutants.conditions import Change
-from sim.selfcheck.mutants.runner import tests_of
-
-if TYPE_CHECKING:
-    from sim.selfcheck.mutants.unit_tests import Verdict
+from tests.tools.output import fail
+from tests.tools.random_mutants import conditions, equivalent, unit_tests
+from tests.tools.random_mutants.conditions import Change
+from tests.tools.random_mutants.random_changes import tests_of
+from tests.tools.random_mutants.unit_tests import Verdict
 
 NOTICED, EQUIVALENT, SURVIVED, REFUTED = RESULTS = ("noticed", "equivalent", "survived", "wrongly called equivalent")
 LEFT_OUT: Final = (
@@ -103,15 +99,11 @@ def sweep(
 ) -> None:  # fmt: skip
     """Change every condition in turn, and list the changes that no unit test notices.
 
-    This covers the protocol and the part of a node that does no I/O, which is also where `mutants --random` makes its changes.
+    This covers the protocol and the part of a node that does no I/O, which is also where `random-mutants` makes its changes.
     If you name a FILE, such as node/requests/queries.py, only its conditions are changed. The changes that are listed in
     tests/mutants/equivalent/ are known to be harmless, and no test may fail because of them.
 
     The exit code is 0 if every change was noticed or is harmless, 1 if not, and 2 if the input was invalid."""
-    if not installation.IS_CHECKOUT:
-        fail(installation.needs_checkout("sweep"), as_json)
-    from sim.selfcheck.mutants import unit_tests  # needs pytest, which only a checkout has
-
     verdicts: list[Verdict] = []
 
     def found(verdict: Verdict) -> None:

@@ -1,12 +1,8 @@
-"""Runs pytest with mutants. Only an installation with the tools for tests can import this module.
+"""Runs the unit tests with thousands of changed conditions, one after the other.
 
-`python -m sim.selfcheck.mutants.unit_tests NAME [ARGUMENTS...]` runs pytest with these arguments and the mutant NAME. An empty
-NAME stands for the unchanged source.
-
-`sweep` tries thousands of changed conditions, one after the other. A new process for each would spend most of its time on
-imports. So the tests are collected once, and each change runs in a forked process, in which the code of the changed function is
-replaced. Only what runs after that is changed: values and closures that were made while the modules were imported stay as they
-are.
+A new process for each change would spend most of its time on imports. So the tests are collected once, and each change runs in a
+forked process, in which the code of the changed function is replaced. Only what runs after that is changed: values and closures
+that were made while the modules were imported stay as they are.
 """
 
 import contextlib
@@ -29,11 +25,10 @@ import pytest
 
 from node import system
 from sim.installation import ROOT
-from sim.selfcheck.mutants import conditions
 from sim.selfcheck.mutants.catalogue import MutantError
-from sim.selfcheck.mutants.conditions import Change, Span
-from sim.selfcheck.mutants.import_hook import activate
 from sim.selfcheck.mutants.worker import MEMORY_BYTES
+from tests.tools.random_mutants import conditions
+from tests.tools.random_mutants.conditions import Change, Span
 
 TIMEOUT_S: Final = 1.0
 SLOWER: Final = 4
@@ -286,14 +281,3 @@ def _fork(work: Callable[[], None]) -> int:
         code = 0
     finally:
         os._exit(code)
-
-
-def main() -> None:
-    system.limit_memory(MEMORY_BYTES)
-    activate(*filter(None, sys.argv[1:2]))
-    # This project brings a plugin, so pytest would load its modules by itself to rewrite their asserts, without the mutant.
-    sys.exit(pytest.main(["--assert=plain", *sys.argv[2:]]))
-
-
-if __name__ == "__main__":
-    main()

@@ -1,6 +1,5 @@
-"""The command `ridethrough partition disk`."""
+"""The command `real-disk`."""
 
-import copy
 import json
 import sys
 import time
@@ -11,16 +10,13 @@ from typing import Any, Final
 import click
 
 from node.io.terminal import echo
-from sim.cli import crash_test
-from sim.cli.partition.output import fail, say
-from sim.crash import run as crash
+from sim.cli.partition.output import say
 from sim.engine import cores, why_died
-from sim.explore.summary import EXIT_CRASH
 from sim.foreign.recorded_disk.device import Unsupported
-from sim.selfcheck.real_disk.experiment import CutResults, run
-from sim.selfcheck.real_disk.losses import Loss
+from tests.tools.output import EXIT_CRASH, fail
+from tests.tools.real_disk.experiment import CutResults, run
+from tests.tools.real_disk.losses import Loss
 
-OWN_CUTS: Final = 1000
 EVERY_S: Final = 5.0
 """Seconds between two lines of progress."""
 MAX_CUTS: Final = 10_000_000
@@ -29,50 +25,21 @@ SHOWN: Final = 10
 """At most this many of the power cuts that broke a promise are listed."""
 
 
-@click.command()
-@click.option("--cuts", type=click.IntRange(1, MAX_CUTS), help=f"How often the power is cut.  [default: {OWN_CUTS}]")
+@click.command("real-disk")
+@click.option("--cuts", type=click.IntRange(1, MAX_CUTS), default=1000, show_default=True, help="How often the power is cut.")
 @click.option("--seed", type=click.IntRange(0), default=0, show_default=True, help="Seed for the writes and the cuts.")
 @click.option("--jobs", type=click.IntRange(1, 64), help="Number of disks tested at once.  [default: two per core]")
 @click.option("--without-fdatasync", is_flag=True, help="As a control, let the nodes skip their syncs. Most cuts must then fail.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
-def disk(cuts: int | None, seed: int, jobs: int | None, without_fdatasync: bool, as_json: bool, **options: Any) -> None:
+def real_disk(cuts: int, seed: int, jobs: int | None, without_fdatasync: bool, as_json: bool) -> None:
     """Cut the power of a real ext4 file system under Ridethrough's own journal and snapshots.
 
-    This also checks that the simulated disk of `explore` can lose data in every way in which the real disk does. It needs root,
+    This also checks that the simulated disk of campaigns can lose data in every way in which the real disk does. It needs root,
     FUSE and loop devices. To test another program, use `ridethrough crash-test`.
 
     The exit code is 0 if no promise was broken. It is 1 if one was, or if the real disk lost data in a way that the simulated
     disk cannot. It is 2 if the input was invalid or this machine lacks something. With --without-fdatasync it is 0 if most cuts
     broke a promise, and 1 otherwise."""
-    given = [name for name, value in options.items() if value is not None]
-    if not {"system", "run", "check"}.intersection(given):
-        if given:
-            fail(f"{_flag(given[0])} needs --system, or --run and --check", as_json)
-        _own_storage(cuts or OWN_CUTS, seed, jobs, without_fdatasync, as_json)
-    elif without_fdatasync:
-        fail("--without-fdatasync is only for Ridethrough's own storage; try --system sqlite-no-sync", as_json)
-    else:
-        crash_test.crash_test_and_exit("partition", as_json, cuts=cuts or crash.CUTS, seed=seed, jobs=jobs, **options)
-
-
-def _flag(name: str) -> str:
-    return next(option.opts[0] for option in disk.params if option.name == name)
-
-
-def _accept_options_of_crash_test() -> None:
-    """A release has offered the crash test under this command. Its options keep working here, but the help omits them."""
-    own = {option.name for option in disk.params}
-    for option in crash_test.main.params:
-        if isinstance(option, click.Option) and option.name not in own:
-            alias = copy.copy(option)
-            alias.hidden = True
-            disk.params.append(alias)
-
-
-_accept_options_of_crash_test()
-
-
-def _own_storage(cuts: int, seed: int, jobs: int | None, without_fdatasync: bool, as_json: bool) -> None:
     began = last = time.perf_counter()
     result = CutResults()
     try:

@@ -18,10 +18,10 @@ from sim.engine import processes
 from sim.foreign.recorded_disk.device import Device, device
 from sim.foreign.recorded_disk.recording import Cut, Recording
 from sim.foreign.sandbox import scratch
-from sim.selfcheck.real_disk.losses import DiskOperation, ExpectedFiles, Files, Loss, ObservedDisk, SyncedDataLost
-from sim.selfcheck.real_disk.neighbours import Neighbour, RandomFiles
-from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise
 from sim.system_calls import end_with_parent
+from tests.tools.real_disk.losses import DiskOperation, ExpectedFiles, Files, Loss, ObservedDisk, SyncedDataLost
+from tests.tools.real_disk.neighbours import Neighbour, RandomFiles
+from tests.tools.real_disk.node_files import BrokenPromise, NodeFiles, Promise
 
 NODE, RANDOM = "node", "random"
 """The folders on the disk: one for the files of the node, one for those of `RandomFiles`."""

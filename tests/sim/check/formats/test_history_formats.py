@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sim.bench import check as bench
-from sim.bench.check import make_history
 from sim.check.formats import FORMATS, FormatError, LoadedHistory, convert, load
 from sim.check.general import APPEND, CAS, READ, WRITE, Op, Outcome, check_history
 from sim.check.general.simulate import KV, Shape, simulate
 from sim.check.history import HistoryWriter
+from tests.tools.benchmarks import check as bench
+from tests.tools.benchmarks.check import make_history
 
 
 def edn(value: object) -> str:

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from sim.bench import check as bench
-from sim.bench.check import Made, check_by_index, make_history
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history
+from tests.tools.benchmarks import check as bench
+from tests.tools.benchmarks.check import Made, check_by_index, make_history
 
 
 @pytest.fixture(autouse=True)

@@ -181,11 +181,7 @@ def test_an_error_while_writing_to_standard_output_is_reported(words: tuple[str,
 
 @pytest.mark.parametrize(
     ("words", "error"),
-    [
-        ("mutants --random 2 --out new", "--out works without"),
-        ("mutants --guided --out new", "--out works without"),
-        ("replay 1 --hash-only --report new", "cannot write a --report"),
-    ],
+    [("mutants --guided --out new", "--out works without"), ("replay 1 --hash-only --report new", "cannot write a --report")],
 )
 def test_an_output_that_would_not_be_written_is_refused_at_once(words: str, error: str) -> None:
     result = run(*words.split())

@@ -28,11 +28,10 @@ from sim.selfcheck.mutants.catalogue import (
     pick,
     show,
 )
-from sim.selfcheck.mutants.catalogue import TABLES as ALL_TABLES
 from sim.selfcheck.mutants.import_hook import Finder, activate
 from sim.selfcheck.mutants.worker import is_caught, lockstep_words, plan_of, run_lockstep
 
-TABLES = {protocol: load(protocol) for protocol in ALL_TABLES}
+TABLES = {protocol: load(protocol) for protocol in PROTOCOLS}
 MUTANTS = {name: mutant for table in TABLES.values() for name, mutant in table.items()}
 FOCUSES = [(protocol, name) for protocol in PROTOCOLS for name in focuses(protocol)]
 STOCK = ("sim/virtual/stock/bft.py", "sim/virtual/stock/byzantine.py")
@@ -200,7 +199,6 @@ def test_a_users_mutant_that_no_longer_fits_is_told_what_to_change(file: str, ol
         ("[[mutant]]\nname = 'a'\n", "removes is missing"),
         ("[[mutant]]\nname = 'a'\nremoves = 'b'\nbug = 'c'\n", "an edit needs file, old and new"),
         ("[[mutant]]\nname = 'a'\nnmae = 'b'\n", "unknown key 'nmae'"),
-        ("[[mutant]]\nname = 'a'\nremoves = 'b'\nbug = 'c'\nfile = 'd'\nold = 'e'\nprobe = 'f'\n", "no other mutant has one"),
         ("[[mutants]]\n", "expected tables"),
         ("[[mutant]\n", "1-x.toml"),
     ],

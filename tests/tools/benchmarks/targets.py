@@ -1,4 +1,4 @@
-"""Ratios between the figures of one run: the project's targets, the comparison with competitors, and what BFT costs.
+"""The project's performance targets, and what BFT costs. Both are ratios between the figures of one run.
 
 No target is an absolute speed, because that would be a statement about the machine.
 """
@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from statistics import fmean
 from typing import Final
 
-from sim.bench.batches import BATCHED
 from sim.bench.loads import READ, Load
 from sim.bench.machine import HostDescription
+from sim.bench.ratios import LoadRatios, load_ratios, ratio_of, ratio_text, valid_runs
 from sim.bench.results import Group, Run, figures
 from sim.bench.statistics import Interval, paired_ratio
 
@@ -29,34 +29,6 @@ SIGNED: Final = (ALONE, BUNDLED, BUNDLED_DARK, SIGNED_EACH, SIGNED_TOGETHER)
 """Loads for BFT."""
 LARGE_VALUE_BYTES: Final = 4096
 """Bytes of a large value."""
-COMPETITORS: Final = tuple(name + ending for name in ("etcd", "nats", "pysyncobj") for ending in ("", BATCHED))
-"""Their names in results."""
-
-
-def _repetitions(runs: Sequence[Run], group: Group) -> dict[int, Run]:
-    """Returns the valid runs of a group, by the number of their repetition."""
-    return {run.repetition: run for run in runs if run.group == group and not run.void}
-
-
-def ratio_of(runs: Sequence[Run], field: str, own: Group, other: Group) -> Interval | None:
-    """Returns a field of `Run` in `own` divided by that in `other`, taken within each repetition. None if none has both."""
-    above, below = _repetitions(runs, own), _repetitions(runs, other)
-    both = [number for number in above if number in below]
-    if not both:
-        return None
-    return paired_ratio([getattr(above[number], field) for number in both], [getattr(below[number], field) for number in both])
-
-
-def ratio_text(found: Interval | None) -> str:
-    """Returns a ratio with its confidence interval, such as `7.7 (7.12 to 8.32)`."""
-    if found is None:
-        return "-"
-    return _number(found.middle) + (f" ({_number(found.low)} to {_number(found.high)})" if found.repetitions > 1 else "")
-
-
-def _number(value: float) -> str:
-    """Returns a number as text: with three significant digits, or without decimals from 1,000 on."""
-    return f"{value:,.0f}" if abs(value) >= 999.5 else f"{value:.3g}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +75,7 @@ class Target:
         found = self.measure(runs)
         if found is None or self._is_met(found):
             return ""
-        own, other = (list(_repetitions(runs, group).values()) for group in self._groups)
+        own, other = (list(valid_runs(runs, group).values()) for group in self._groups)
         used, wanted = _cpu_us(own), self.bound * fmean(getattr(run, self.field) for run in other)
         text = f"an operation takes {used:,.1f} us of CPU time in all processes together"
         if isinstance(self.beside, str):
@@ -148,34 +120,6 @@ TARGETS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class LoadRatios:
-    """The figures of one load divided by those of another system."""
-
-    own: Group
-    other: Group
-    per_s: Interval
-    p50_ms: Interval
-    p99_ms: Interval
-    batch_sizes: tuple[int, ...]
-    """Updates in a batch of the other system; empty if it got none. Workers of `--engine` may have chosen different sizes."""
-
-
-def _compared(runs: Sequence[Run], own: Group, other: Group) -> LoadRatios | None:
-    per_s, p50_ms, p99_ms = (ratio_of(runs, field, own, other) for field in ("per_s", "p50_ms", "p99_ms"))
-    batched = _repetitions(runs, other).values() if other[0].endswith(BATCHED) else ()
-    sizes = tuple(sorted({round(run.updates_per_entry) for run in batched}))
-    return LoadRatios(own, other, per_s, p50_ms, p99_ms, sizes) if per_s and p50_ms and p99_ms else None
-
-
-def beside_competitors(runs: Sequence[Run]) -> Iterator[LoadRatios]:
-    """Compare each of our figures with every competitor that had the same nodes, values and load."""
-    for own in (figure.runs[0].group for figure in figures(runs)):
-        for competitor in () if own[0] in COMPETITORS else COMPETITORS:
-            if found := _compared(runs, own, (competitor, *own[1:])):
-                yield found
-
-
-@dataclass(frozen=True, slots=True)
 class BftCost:
     """A load on BFT, beside Raft and beside the signature verifications that the protocol needs."""
 
@@ -209,5 +153,5 @@ def bft_costs(runs: Sequence[Run], machines: Mapping[str, HostDescription]) -> I
         needed = [needed_verifications(nodes, load, max(1.0, run.updates_per_signature)) for run in figure.runs]
         used = [machines[run.machine] for run in figure.runs]
         limits = [one["cores"] * 1e6 / one["verify_us"] / count for one, count in zip(used, needed, strict=True)]
-        raft = _compared(runs, group, ("raft", 2 * ((nodes - 1) // 3) + 1, size, str(Load(load.in_flight))))
+        raft = load_ratios(runs, group, ("raft", 2 * ((nodes - 1) // 3) + 1, size, str(Load(load.in_flight))))
         yield BftCost(group, raft, fmean(needed), fmean(limits), paired_ratio([run.per_s for run in figure.runs], limits))
