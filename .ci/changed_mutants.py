@@ -10,7 +10,7 @@ from collections.abc import Collection
 from node.io.documents import read_toml
 from sim.installation import ROOT
 from sim.selfcheck.mutants.catalogue import CATALOGUE, load
-from tests.tools.probes.catalogue import MUTANT_FOLDER, load_mutants
+lazy from tests.tools.probes.catalogue import MUTANT_FOLDER, load_mutants
 
 
 def changed_files(commit: str) -> list[str]:
@@ -31,6 +31,7 @@ def mutants_of(files: Collection[str], group: str) -> list[str]:
 
 
 if __name__ == "__main__":
+    sys.path.insert(0, str(ROOT))  # before the installed packages, one of which is also called `tests`
     group, commit = sys.argv[1:]
     for name in mutants_of(changed_files(commit), group):
         print(name)

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 from click.testing import CliRunner
-from sim.cli.partition.disk import disk
 
+from sim.cli import crash_test
 from sim.crash.choose.drawn_cuts import draw_cuts
 from sim.crash.cut.job import Outcome
 from sim.crash.explain.timeline import timeline, unsynced_files
@@ -140,14 +140,11 @@ def test_a_recording_is_read_back_unless_its_log_is_cut_short(tmp_path: Path):
         ("--system nonesuch", "no system 'nonesuch'"),
         ("--system sqlite --cut 3", "--recording"),
         ("--system sqlite --seconds 0", "--seconds must be from"),
-        ("--system sqlite --without-fdatasync", "sqlite-no-sync"),
         ("--system sqlite --file-system xfs --size 100", "at least 300 for xfs"),
-        ("--no-write-back", "--no-write-back needs --system"),
-        ("--seconds 3", "--seconds needs --system"),
     ],
 )
 def test_options_that_do_not_fit_are_refused(words, error):
-    done = CliRunner().invoke(disk, words.split())
+    done = CliRunner().invoke(crash_test.main, words.split())
     assert done.exit_code == 2
     assert error in done.output
 

@@ -8,7 +8,7 @@ import click
 import trio
 
 from node.io.terminal import echo
-from sim.installation import ROOT, module_command
+from sim.installation import ROOT
 from sim.selfcheck.mutants.catalogue import MutantError
 from sim.system_calls import adopt_orphans
 from tests.tools.output import EXIT_FAILED, EXIT_PASSED, EXIT_VOID, fail
@@ -34,8 +34,8 @@ def probe_(name: str | None, mutants: tuple[str, ...], as_json: bool) -> None:
         probe = find(name)
         specs = [find_mutant(mutant).name for mutant in mutants]
         if specs and probe.tests_client:
-            # The client is imported already, so its mutant needs a fresh process.
-            hook = [*module_command("sim.selfcheck.mutants.import_hook"), ",".join(specs)]
+            # The client is imported already, so its mutant needs a fresh process, which finds the tools in the current folder.
+            hook = [sys.executable, "-m", "sim.selfcheck.mutants.import_hook", ",".join(specs)]
             os.execv(hook[0], [*hook, str(ROOT / "tests/tools/__main__.py"), "probe", name, *(["--json"] if as_json else [])])
         adopt_orphans()
         objection = trio.run(carry_out, probe, specs)
