@@ -38,7 +38,8 @@ def is_text(file: Path) -> bool:
 
 def contents(folder: Path) -> list[Path]:
     """Returns the folders and text files in a folder and below it."""
-    return [path for path in sorted(folder.rglob("*")) if path.is_dir() or is_text(path)]
+    paths = [path for path in sorted(folder.rglob("*")) if "__pycache__" not in path.parts]
+    return [path for path in paths if path.is_dir() or is_text(path)]
 
 
 def sources(app: Sphinx) -> set[str]:

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from sim.installation import ROOT
 from sim.local.process import is_alive
+from sim.selfcheck.mutants import reach
 from sim.selfcheck.mutants.catalogue import mutate
 from tests.tools.probes import campaign
 from tests.tools.probes.campaign import Attack, attack
@@ -38,6 +39,7 @@ def test_a_mutant_applies_to_the_current_source_and_compiles(name: str) -> None:
     for file, text in mutate([MUTANTS[name]]).items():
         original = ast.parse((ROOT / file).read_text())
         assert ast.dump(ast.parse(text)) != ast.dump(original), "the mutant changes only comments or layout"
+        compile(reach.marked(file, (ROOT / file).read_text(), text), file, "exec")
 
 
 def test_an_unknown_probe_is_refused_with_the_nearest_name() -> None:

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from sim.cli.partition.mutants import mutants
 from sim.installation import ROOT
 from sim.selfcheck.mutants import reach, runner
-from sim.selfcheck.mutants.catalogue import TABLES, MutantError, load, mutate
+from sim.selfcheck.mutants.catalogue import PROTOCOLS, MutantError, load, mutate
 from sim.selfcheck.mutants.findings import Finding, Terms
 
 SOURCE = """\
@@ -53,7 +53,7 @@ def test_a_marker_runs_exactly_if_a_changed_statement_is_reached(old: str, new: 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("table", TABLES)
+@pytest.mark.parametrize("table", PROTOCOLS)
 def test_every_mutant_compiles_with_its_markers(table: str) -> None:
     for mutant in load(table).values():
         for file, text in mutate([mutant]).items():
