@@ -1,9 +1,7 @@
 """The bytes of a table: from a file, a pipe or standard input; compressed, or in an archive."""
 
-import bz2
 import codecs
-import gzip
-import lzma
+import importlib
 import shutil
 import sys
 import tarfile
@@ -11,21 +9,39 @@ import tempfile
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from compression import zstd
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path, PurePosixPath
+from types import ModuleType
 from typing import IO, Any, ClassVar, Final
 
 STANDARD_INPUT: Final = Path("-")
 MAX_LAYERS: Final = 4
 """How many compressions and archives may be nested."""
-_COMPRESSIONS: Final[dict[tuple[bytes, ...], tuple[str, Callable[[IO[bytes]], Any]]]] = {
-    (b"\x1f\x8b",): ("gzip", gzip.open),
-    tuple(b"BZh%d1AY" % level for level in range(1, 10)): ("bzip2", bz2.open),
-    (b"\xfd7zXZ\0",): ("xz", lzma.open),
-    (b"\x28\xb5\x2f\xfd",): ("zstd", zstd.open),
+
+
+def _optional(name: str) -> ModuleType | None:
+    """Return a module of the standard library, or None if Python was built without the C library that the module needs."""
+    with suppress(ImportError):
+        return importlib.import_module(name)
+    return None
+
+
+_LZMA: Final = _optional("lzma")
+_ZSTD: Final = _optional("compression.zstd")
+_COMPRESSIONS: Final[dict[tuple[bytes, ...], tuple[str, ModuleType | None, str]]] = {
+    (b"\x1f\x8b",): ("gzip", _optional("gzip"), "zlib1g-dev"),
+    tuple(b"BZh%d1AY" % level for level in range(1, 10)): ("bzip2", _optional("bz2"), "libbz2-dev"),
+    (b"\xfd7zXZ\0",): ("xz", _LZMA, "liblzma-dev"),
+    (b"\x28\xb5\x2f\xfd",): ("zstd", _ZSTD, "libzstd-dev"),
 }
-_DAMAGE: Final = (EOFError, OSError, zlib.error, lzma.LZMAError, zstd.ZstdError, zipfile.BadZipFile, tarfile.TarError)
+"""First bytes -> the compression's name, its module, and the package that a build of Python needs for that module."""
+_DAMAGE: Final[tuple[type[Exception], ...]] = (
+    EOFError, OSError, zlib.error, zipfile.BadZipFile, tarfile.TarError,
+    *([_LZMA.LZMAError] if _LZMA else []),
+    *([_ZSTD.ZstdError] if _ZSTD else []),
+)  # fmt: skip
+_UNREADABLE_ZIP: Final[tuple[type[Exception], ...]] = (*_DAMAGE, RuntimeError, UnicodeDecodeError)
+"""RuntimeError: a password, or a compression that this Python does not have."""
 UNSUPPORTED_ARCHIVES: Final = {b"7z\xbc\xaf": "a 7z archive; unpack it first", b"Rar!\x1a": "a RAR archive; unpack it first"}
 _UNSUPPORTED: Final = {
     **UNSUPPORTED_ARCHIVES,
@@ -133,10 +149,16 @@ class Source:
         """Add a layer if the bytes are still packed."""
         with self.opened() as stream:
             self.head = stream.read(4096)
-        for magic, layer in _COMPRESSIONS.items():
-            if self.head.startswith(magic):
-                self._layers.append(layer)
-                return True
+        for magic, (name, module, library) in _COMPRESSIONS.items():
+            if not self.head.startswith(magic):
+                continue
+            if module is None:
+                raise UnreadableTable(
+                    f"{self.name}: compressed with {name}, but this Python ({sys.executable}) was built without support for "
+                    f"that; unpack the file with `{name} -d`, or install {library} (its name on Debian) and build Python again"
+                )
+            self._layers.append((name, module.open))
+            return True
         if self.head.startswith((b"PK\x03\x04", b"PK\x05\x06")):
             return self._unwrap_zip(member)
         if self.head[257:262] == b"ustar":
@@ -159,7 +181,7 @@ class Source:
                 raise UnreadableTable(f"{self.name}: this is a spreadsheet as .ods or .xlsb; save it as .xlsx or CSV")
             name = self.choose_member(names, member)
             archive.open(name).close()
-        except (*_DAMAGE, RuntimeError, UnicodeDecodeError) as error:  # RuntimeError: a password, or an unknown compression
+        except _UNREADABLE_ZIP as error:
             raise UnreadableTable(f"{self.name}: this zip archive or workbook cannot be read: {error}") from None
         self._layers.append(("zip", lambda _: archive.open(name)))
         return True

@@ -329,7 +329,7 @@ def _run_script(session: Session, lines: Iterable[str], as_json: bool) -> None:
 
 def _run_interactively(session: Session, as_json: bool) -> None:
     """Read commands from a terminal, with a history and completion by the Tab key."""
-    if sys.platform != "win32":  # Python has no readline there, and the console keeps a history itself
+    with contextlib.suppress(ImportError):  # Python has no readline on Windows, and can be built without it elsewhere
         import readline
 
         readline.set_completer(

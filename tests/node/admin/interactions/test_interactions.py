@@ -10,6 +10,7 @@ import tarfile
 import tracemalloc
 import uuid
 import zipfile
+from compression import zstd
 from contextlib import ExitStack
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
@@ -26,7 +27,7 @@ from node.admin.interactions.earlier_imports import earlier_rows
 from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
 from node.admin.tables.cells import MISSING
 from node.admin.tables.readers import Format
-from node.admin.tables.source import UnreadableTable, zstd
+from node.admin.tables.source import UnreadableTable
 
 RATINGS = 'userId,movieId,title,rating\n1,31,Dangerous Minds,2.5\nAnna,042,"Alien, the film",5\n'
 CLEAN = 'user,item,plays\n1,Füße,2\n2,"a;b""c",1300\n'
