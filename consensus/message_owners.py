@@ -26,7 +26,12 @@ def place_of_registration() -> tuple[CodeType, int]:
 
 
 def classes_used_by(root: object) -> list[type]:
-    """Return the classes that a class or function names, itself or through its bases and the functions and classes it names."""
+    """Return the classes among `objects_used_by`."""
+    return [found for found in objects_used_by(root) if isinstance(found, type)]
+
+
+def objects_used_by(root: object) -> list[object]:
+    """Return what a class or function names, itself or through its bases and the functions and classes it names."""
     seen: dict[int, object] = {}
     waiting = [root]
     while waiting:
@@ -34,7 +39,7 @@ def classes_used_by(root: object) -> list[type]:
         if id(found) not in seen:
             seen[id(found)] = found
             waiting += _named_by(found)
-    return [found for found in seen.values() if isinstance(found, type)]
+    return list(seen.values())
 
 
 def _named_by(found: Any) -> list[Any]:

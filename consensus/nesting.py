@@ -40,7 +40,10 @@ def declared_types(cls: type) -> dict[str, Any]:
     try:
         hints = get_type_hints(cls)
     except NameError as error:
-        advice = "define the types of its fields before it, at the top level of the module; a class cannot contain itself"
+        advice = (
+            "define or import the types of its fields before it, at the top level of the module and not under TYPE_CHECKING; "
+            "a class cannot contain itself"
+        )
         raise TypeError(f"{cls.__name__}: {error}; {advice}") from None
     return {field.name: hints[field.name] for field in dataclasses.fields(cls)}
 

@@ -4,7 +4,6 @@ protocols (`node.replica.output_check`). `consensus.wire` checks a message only 
 docs/reference/plugins.md has these rules as a table.
 """
 
-import inspect
 import reprlib
 from collections.abc import Callable
 from functools import cache
@@ -21,6 +20,7 @@ from consensus.nesting import (
     is_dataclass_type,
     to_array,
 )
+from consensus.signatures import signature_of
 
 _PACKED_INTS: Final = range(-(1 << 63), 1 << 64)
 _OVERHEAD_BYTES: Final = 9
@@ -200,7 +200,7 @@ def _check_of_class(cls: type) -> _Check:
 
 def _takes_by_position(cls: type, count: int) -> bool:
     try:
-        inspect.signature(cls).bind(*range(count))
+        signature_of(cls).bind(*range(count))
     except TypeError:
         return False
     return True

@@ -11,6 +11,9 @@ if __name__ == "__main__":
             f"a node needs Linux, and this system is {sys.platform}; use virtual time (VirtualCluster), or Linux in WSL, a "
             "container or a virtual machine"
         )
+    # PYTHON_LAZY_IMPORTS=all may be meant for another program. A node must know all messages before the first one arrives, and
+    # cannot wait for an import in the middle of a turn.
+    sys.set_lazy_imports("normal")
     # Imports create some hundred thousand objects and no garbage. Collecting garbage meanwhile would take an eighth of the
     # start-up time. `node.io.server.command.settle` enables it again.
     gc.disable()

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from types import CodeType
 from typing import Any, ClassVar, Final
 
+from consensus.signatures import signature_of
+
 COMMAND: Final = "command"
 QUERY: Final = "query"
 CLIENT_OPTIONS: Final = {COMMAND: ("deadline_s",), QUERY: ("consistency", "max_age_ms", "patience_ms", "prefer")}
@@ -81,9 +83,9 @@ def methods_of(cls: type[StateMachine]) -> dict[str, Method]:
 
 def _method(cls: type[StateMachine], name: str, role: str) -> Method:
     function = inspect.getattr_static(cls, name)
-    if not inspect.isfunction(function) or not inspect.signature(function).parameters:
+    if not inspect.isfunction(function) or not signature_of(function).parameters:
         raise TypeError(f"the {role} {name} must be an ordinary method, whose first parameter is self")
-    signature = inspect.signature(function)
+    signature = signature_of(function)
     for option in CLIENT_OPTIONS[role]:
         if option in signature.parameters:
             raise TypeError(f"the {role} {name} has a parameter {option}, which is an option of the client; rename it")

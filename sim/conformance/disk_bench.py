@@ -2,7 +2,6 @@
 them."""
 
 import errno
-import inspect
 import os
 from pathlib import Path
 from random import Random
@@ -10,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from consensus.signatures import signature_of
 from node.disk import Disk
 from sim.virtual.hosts.disk.faults import FullDisk
 from sim.virtual.hosts.disk.memory_disk import MemoryDisk
@@ -43,7 +43,7 @@ class Bench:
     def open(self) -> Disk:
         if self.marks_folder is not None:
             return _file_disk(self.home / "data", self.marks_folder)
-        takes = inspect.signature(self.made_by).parameters.values()
+        takes = signature_of(self.made_by).parameters.values()
         wants = any(parameter.default is parameter.empty for parameter in takes)
         made: Disk = self.made_by(self.home / "data") if wants else self.made_by()
         return made

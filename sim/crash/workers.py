@@ -18,10 +18,8 @@ from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any, Final
 
-import cloudpickle
-
 from sim import system_calls as calls
-from sim.crash import machine
+from sim.crash import machine, pickling
 from sim.crash.forker import Forker
 from sim.crash.subjects.subject import PLACE, CrashTestError, with_output
 from sim.foreign.recorded_disk.device import Unsupported
@@ -71,7 +69,7 @@ class Workers:
     def run(self, jobs: Sequence[Callable[[], Iterator[object]]], deadline: float) -> Generator[Any]:
         """Run each job in a worker, and yield what they yield. Raises OutOfTime at the `deadline` of the monotonic clock."""
         try:
-            pickles = [cloudpickle.dumps(job) for job in jobs]  # also takes a class that a test function or a script has defined
+            pickles = [pickling.dumps(job) for job in jobs]
         except Exception as error:
             raise CrashTestError(f"the system cannot be copied to another process: {error}; keep connections out of it") from None
         self._forker = self._forker or Forker(self._log)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from consensus import wire
+from consensus.signatures import signature_of
 from node.admin.errors import ClusterError
 from node.io.schema import shown, suggest
 from sim.report.logs.messages import count_probes, is_probe, line_of
@@ -89,7 +90,7 @@ def choice_of(when: Any, protocol: str) -> Choice:
         return Choice(lambda _, __, message: isinstance(message, classes) or type(message).__name__ in names, by_class=True)
 
     try:
-        inspect.signature(when).bind("sender", "receiver", "message")
+        signature_of(when).bind("sender", "receiver", "message")
     except TypeError, ValueError:
         raise ClusterError(problem) from None
     if inspect.iscoroutinefunction(when):  # its result would always count as true

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from consensus.signatures import signature_of
 from sim.systems.system import System, SystemUnavailable, offers
 
 SHIPPED: Final = {
@@ -64,6 +65,11 @@ def shipped(name: str) -> type[System]:
     try:
         kind: type[System] = getattr(importlib.import_module(f"sim.systems.{module}"), attribute)
     except ModuleNotFoundError as error:
+        if error.name == "_sqlite3":
+            raise SystemUnavailable(
+                f"system {name!r} needs the module sqlite3, but this Python ({sys.executable}) was built without it; install "
+                "libsqlite3-dev (its name on Debian) and build Python again"
+            ) from None
         library = _LIBRARIES.get(str(error.name).partition(".")[0], error.name)
         raise SystemUnavailable(
             f"system {name!r} needs the Python package {library}, which the extra `systems` installs: pip install {library}"
@@ -89,7 +95,7 @@ def _own(spec: str) -> type[System]:
     if inspect.isabstract(kind):
         raise SystemUnavailable(f"system {spec!r}: {name} has no method {', '.join(sorted(kind.__abstractmethods__))}")
     for method, model in inspect.getmembers(System, inspect.isfunction):
-        _check_method(spec, kind, method, list(inspect.signature(model).parameters))
+        _check_method(spec, kind, method, list(signature_of(model).parameters))
     return kind
 
 
@@ -101,7 +107,7 @@ def _check_method(spec: str, kind: type[System], name: str, parameters: list[str
     if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
         raise SystemUnavailable(f"system {spec!r}: {name} must be an ordinary method, without `async` or `yield`")
     try:
-        inspect.signature(method).bind(*parameters)
+        signature_of(method).bind(*parameters)
     except TypeError:
         raise SystemUnavailable(f"system {spec!r}: {name} must be a method `{name}({', '.join(parameters)})`") from None
 

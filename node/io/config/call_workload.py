@@ -1,6 +1,7 @@
 """Draws the calls that the clients of a test send to a `StateMachine`. See `sim.virtual.subjects.Workload`."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable
 from random import Random
 from types import NoneType, UnionType
@@ -73,7 +74,7 @@ def _own_call(example: object, methods: dict[str, Method]) -> Call:
 
 
 def _call_draw(name: str, method: Method) -> Draw:
-    hints = get_type_hints(method.function)
+    hints = get_type_hints(method.function, format=Format.FORWARDREF)  # some names may exist only for a type checker
     positional: list[Draw] = []
     named: dict[str, Draw] = {}
     for parameter in list(method.signature.parameters.values())[1:]:

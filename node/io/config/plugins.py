@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Any, Final
 from consensus import wire
 from consensus.core import Core, NodeId
 from consensus.moved import MOVED_EXAMPLES
+from consensus.signatures import signature_of
+from node.io.config import lazy_imports
 from node.io.config.call_workload import CallWorkload, examples_of
 from node.machine import Machine, MachineMistake
 from node.methods.declaration import StateMachine, role_of
@@ -146,11 +148,18 @@ def protocol(spec: str) -> ProtocolDescription:
     return ProtocolDescription(spec, make, **needs)
 
 
-def _adopt_messages(spec: str, found: object) -> None:
+def _code_of(found: object) -> object:
+    """Returns the class or function that makes a plugin's cores or machines."""
     if isinstance(found, ProtocolDescription):
-        found = found.seated or found.make
+        return found.seated or found.make
+    if isinstance(found, MachineDescription):
+        return found.make
+    return found
+
+
+def _adopt_messages(spec: str, found: object) -> None:
     try:
-        wire.adopt(found)
+        wire.adopt(_code_of(found))
     except ValueError as error:
         raise PluginError(f"protocol {spec!r}: {error}") from None
 
@@ -248,7 +257,7 @@ def _check_members(made: Machine, what: str) -> None:
     """Raises PluginError if the node could not call a method of a machine. `what`: the beginning of the error text."""
     for name, parameters in _MACHINE_PARAMETERS.items():
         try:
-            inspect.signature(getattr(made, name), follow_wrapped=False).bind(*parameters)
+            signature_of(getattr(made, name), follow_wrapped=False).bind(*parameters)
         except TypeError:
             raise PluginError(f"{what}: its method must be {name}({', '.join(['self', *parameters])})") from None
         except ValueError:
@@ -353,7 +362,7 @@ def import_module(module: str, what: str) -> Any:
     if not all(part.isidentifier() for part in module.split(".")):
         raise PluginError(f"{what}: {module!r} is not the name of a module")
     try:
-        return importlib.import_module(module)
+        return lazy_imports.import_whole(module)
     except ModuleNotFoundError as error:
         found = not f"{module}.".startswith(f"{error.name}.")  # True: the missing module is one that `module` imports
         if not found and module in MOVED_EXAMPLES:  # no import hook is asked if a user's `docs.py` is in the way
@@ -415,6 +424,10 @@ def load(spec: str, what: str, builtin: str = "") -> Any:
     for folder in (*more_folders(), os.getcwd()):
         _search(folder)
     found = import_module(module, f"{what} {spec!r}")
+    try:
+        lazy_imports.require_used_by(_code_of(getattr(found, name, None)))
+    except ImportError as error:
+        raise PluginError(f"{what} {spec!r} uses a lazy import that fails: {error}{_name_clash(str(error))}") from error
     if not hasattr(found, name):
         there = [key for key, value in vars(found).items() if inspect.isclass(value) and value.__module__ == found.__name__]
         hint = _name_clash(repr(module)) or f"; it has {', '.join(there) or 'no classes'}"

@@ -31,6 +31,7 @@ def make(group: Group, processor: str) -> list[ObjectFile] | None:
     command = [sys.executable, "-P", "-m", _MODULE, group, processor, sources.checksum()]
     search_path = os.pathsep.join(os.path.abspath(folder) for folder in sys.path)
     environment = {**os.environ, "PYTHONPATH": search_path, "NUMBA_OPT": "0", "OPENBLAS_NUM_THREADS": "1"}
+    environment.pop("PYTHON_LAZY_IMPORTS", None)  # numba cannot compile a loop that uses a lazily imported name
     files: list[ObjectFile] = []
     with contextlib.ExitStack() as stack:
         tickets, writer = os.pipe()
