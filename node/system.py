@@ -25,9 +25,7 @@ Opener = Callable[[Path, int], AbstractContextManager[int]]
 
 def cores() -> int:
     """Return how many CPU cores this process may use."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+    return os.process_cpu_count() or 1
 
 
 def _sync(path: Path, flags: int) -> None:

@@ -102,7 +102,7 @@ def processes(
         yield Engine(_ThisProcess(), 1, "", nothing, "1 process")
         return
     context: Any = multiprocessing.get_context(method)
-    stop, others = context.Event(), set(multiprocessing.active_children())
+    stop = context.Event()
     executor = ProcessPoolExecutor(jobs, context, _begin, (stop, native.active(), hooks, pickle.dumps(begin)))
     kill = not graceful
     try:
@@ -113,9 +113,18 @@ def processes(
     finally:
         stop.set()
         if kill:
-            for child in set(multiprocessing.active_children()) - others:
-                child.kill()
-        executor.shutdown(wait=True, cancel_futures=True)
+            _kill_and_wait(executor)
+        else:
+            executor.shutdown(wait=True, cancel_futures=True)
+
+
+def _kill_and_wait(executor: ProcessPoolExecutor) -> None:
+    """`kill_workers` only sends the signals, and `shutdown` no longer waits after it. But the caller may now remove folders in
+    which the workers have open files, so wait for the thread that collects the dead processes."""
+    manager: Any = executor._executor_manager_thread  # the stubs give it a wrong type
+    executor.kill_workers()
+    if manager is not None:
+        manager.join()
 
 
 @contextlib.contextmanager

@@ -15,7 +15,7 @@ from setuptools.command.build_ext import build_ext
 from sim.native.modules import level, source
 
 SETTINGS = "[mypy]\nstrict = True\nfollow_untyped_imports = False\nignore_missing_imports = True\n"
-CORES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else 1
+CORES = os.process_cpu_count() or 1
 OPTIONS = ["-fvisibility=hidden", "-fno-plt"]
 """Options of the C compiler. Without them, each call in a shared library first jumps to a table of addresses."""
 PORTABLE = ["-march=x86-64"] if platform.machine() == "x86_64" else []

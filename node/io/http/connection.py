@@ -148,7 +148,7 @@ class HttpConnection:
             self._skip_empty_lines()
             end = self._data.find(b"\r\n\r\n", 0, MAX_HEAD_BYTES)
             if end >= 0:
-                return parse_head(self._cut(end + 4)[:-4])
+                return parse_head(self._data.take_bytes(end + 4)[:-4])
             if len(self._data) >= MAX_HEAD_BYTES:
                 raise WireError(431, f"the headers are longer than {MAX_HEAD_BYTES} bytes", "too_large")
             await self._receive_more()
@@ -178,12 +178,6 @@ class HttpConnection:
         while self._data.startswith(b"\r\n"):
             del self._data[:2]
 
-    def _cut(self, size: int) -> bytes:
-        """Remove and return the first `size` bytes of the buffer."""
-        data = bytes(self._data[:size])
-        del self._data[:size]
-        return data
-
     @property
     def has_more(self) -> bool:
         """Whether part of the next request has been received."""
@@ -194,7 +188,7 @@ class HttpConnection:
         request's head, which `read_head` has already removed."""
         if not 0 <= head.length <= len(self._data):
             return None
-        return self._cut(head.length)
+        return self._data.take_bytes(head.length)
 
     async def read_body(self, head: Head, limit: int) -> bytes:
         """Wait for the request's body and return it. Raises WireError if it is malformed or longer than `limit` bytes, and
@@ -231,7 +225,7 @@ class HttpConnection:
             if len(self._data) >= 1000:
                 raise WireError(400, "a line between the chunks of a body is too long", "bad_request")
             await self._receive_more()
-        line = self._cut(end + 2)[:-2]
+        line = self._data.take_bytes(end + 2)[:-2]
         if b"\n" in line or b"\r" in line:
             # Some gateways end a line at a bare CR or LF. They would read the following bytes as a separate request.
             raise WireError(400, "a line between the chunks of a body must end with CR LF", "bad_request")
@@ -247,7 +241,7 @@ class HttpConnection:
     async def _receive_exactly(self, size: int) -> bytes:
         while len(self._data) < size:
             await self._receive_more()
-        return self._cut(size)
+        return self._data.take_bytes(size)
 
     async def _receive_more(self) -> None:
         more = await self._receive()

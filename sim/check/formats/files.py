@@ -62,4 +62,4 @@ def read_file(path: Path) -> tuple[bytes, str]:
     name = "<stdin>" if path == STANDARD_INPUT else source.name
     if len(data) > MAX_FILE_BYTES:
         raise FormatError(f"{name}: larger than {MAX_FILE_BYTES >> 20} MiB; check the history of each key by itself")
-    return bytes(data), name
+    return data.take_bytes(), name

@@ -2,13 +2,13 @@
 
 import dataclasses
 import json
-import os
 import sys
 from pathlib import Path
 
 import click
 
 from node.io.terminal import echo
+from node.system import cores
 from sim.cli.drill.output import console, fail
 from sim.scenario import scenario as scenarios
 
@@ -26,7 +26,7 @@ def map_(jobs: int | None, as_json: bool) -> None:
 
     with Progress(console=console, transient=True) as progress:
         task = progress.add_task("simulating", total=None)
-        points = sweep.sweep(jobs or os.cpu_count() or 1, lambda done, of: progress.update(task, completed=done, total=of))
+        points = sweep.sweep(jobs or cores(), lambda done, of: progress.update(task, completed=done, total=of))
     if as_json:
         echo(json.dumps([dataclasses.asdict(point) for point in points]))
         return
@@ -69,9 +69,7 @@ def placement(site: Path, trials: bool, as_json: bool) -> None:
     if trials:
         with Progress(console=console, transient=True) as progress:
             task = progress.add_task("cutting", total=None)
-            wrong = confirm.refuted(
-                grid, nodes, found, os.cpu_count() or 1, lambda done, of: progress.update(task, completed=done, total=of)
-            )
+            wrong = confirm.refuted(grid, nodes, found, cores(), lambda done, of: progress.update(task, completed=done, total=of))
     if as_json:
         better = {**dataclasses.asdict(searched), "before": searched.before._asdict(), "after": searched.after._asdict()}
         echo(json.dumps({**dataclasses.asdict(found), "search": better, "refuted": wrong}))

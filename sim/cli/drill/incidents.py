@@ -3,7 +3,6 @@ feeds, with or without protections against overload. Shows the progress and prin
 
 import dataclasses
 import json
-import os
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +11,7 @@ from rich.table import Table
 
 from node.admin.console import Console
 from node.io.terminal import echo
+from node.system import cores
 from sim import invocation
 from sim.check.verdict import FAILED, PASSED, VOID
 from sim.drill import run as drills
@@ -43,7 +43,7 @@ def replay(
         (incident,) = incidents.values()
         played = {incident.name: _run_locally(incident, seed, folder, console)}
     else:
-        played = _run_virtually(list(incidents.values()), seed, folder, jobs or os.cpu_count() or 1, console)
+        played = _run_virtually(list(incidents.values()), seed, folder, jobs or cores(), console)
     is_simulated = world == drills.VIRTUAL
     for name, outcomes in played.items():
         place = folder if world == drills.LOCAL else folder / name

@@ -320,9 +320,7 @@ class _Lines:
             if not data:
                 return b""
             self._buffer += data
-        line = bytes(self._buffer[: end + 1])
-        del self._buffer[: end + 1]
-        return line
+        return self._buffer.take_bytes(end + 1)
 
 
 def _named(method: Callable[..., object], args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, Any]:

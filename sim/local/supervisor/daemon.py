@@ -255,9 +255,7 @@ class ControlServer:
                 while data := await stream.receive_some(MAX_REQUEST_BYTES):
                     buffer += data
                     while (end := buffer.find(b"\n")) >= 0:
-                        line = bytes(buffer[:end])
-                        del buffer[: end + 1]
-                        await self._answer(stream, line)
+                        await self._answer(stream, buffer.take_bytes(end + 1).removesuffix(b"\n"))
                     if len(buffer) > MAX_REQUEST_BYTES:
                         return
 

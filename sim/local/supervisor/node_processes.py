@@ -5,7 +5,6 @@ A process that ends by itself is reported and not restarted: a silent restart wo
 
 import contextlib
 import math
-import os
 import signal
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -14,6 +13,7 @@ from typing import Final
 import trio
 
 from node.admin.errors import FAILED, ClusterError
+from node.system import cores
 from sim.faults.throttle import Throttle
 from sim.local.folder.layout import LocalClusterFolder, LocalNode, upgrade_config
 from sim.local.network.links import Links
@@ -43,7 +43,7 @@ READY_SECONDS: Final = 60.0
 """After this time, a node that does not serve yet is reported once."""
 TURN_SECONDS: Final = 2.0
 """Longest time that a process waits for other nodes to start first."""
-CORES: Final = os.cpu_count() or 1
+CORES: Final = cores()
 _POLL_SECONDS: Final = 0.01
 
 Command = Callable[[LocalNode], Sequence[str]]

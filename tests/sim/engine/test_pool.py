@@ -5,7 +5,7 @@ import signal
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
-from multiprocessing import active_children
+from multiprocessing import active_children, get_context
 
 import pytest
 
@@ -35,6 +35,18 @@ def test_workers_ignore_ctrl_c_and_are_killed_when_it_interrupts_the_caller(meth
         engine.executor.submit(time.sleep, 60)
         raise KeyboardInterrupt
     assert worker.exitcode == -signal.SIGKILL
+
+
+def test_an_interruption_kills_no_other_process_of_the_caller() -> None:
+    other = get_context("spawn").Process(target=time.sleep, args=(600,))
+
+    with pytest.raises(KeyboardInterrupt), processes(1):  # noqa: PT012
+        other.start()
+        raise KeyboardInterrupt
+    other.terminate()
+    other.join()
+
+    assert other.exitcode == -signal.SIGTERM
 
 
 def test_graceful_workers_finish_their_task_after_an_interruption() -> None:
