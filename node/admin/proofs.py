@@ -10,7 +10,7 @@ from node.admin.folder import ClusterFolder
 from node.admin.known_committees import known_lineage
 from node.io.config.abilities import abilities_of
 from node.io.config.config import EPOCH
-from node.io.documents import UnreadableFile, read_text
+from node.io.documents import UnreadableFile, read_bytes
 from node.replica import finality
 from node.replica.finality import ProofResult
 
@@ -22,7 +22,7 @@ def verify(proof: Path, committee: Committee, public_keys: dict[str, bytes], clu
     folder of the `cluster`, if they have ever changed. Raises ClusterError."""
     lineage = known_lineage(cluster, committee, public_keys)
     try:
-        return finality.verify_across_epochs(finality.from_json(read_text(proof, MAX_PROOF_BYTES, pipe=True)), lineage)
+        return finality.verify_across_epochs(finality.from_json(read_bytes(proof, MAX_PROOF_BYTES, pipe=True)), lineage)
     except UnreadableFile as error:
         raise ClusterError(f"{proof}: {error}") from None
     except finality.NoProof as error:

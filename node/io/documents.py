@@ -1,18 +1,21 @@
-"""Reads the TOML and JSON files that people write or edit, within limits, and writes simple TOML.
+"""Reads the TOML and JSON files that people write or edit, within limits, and writes TOML.
 
 Every such file is read by `read_toml` or `read_json`. `node.io.schema` converts the result to dataclasses.
-The encodings and line ends of usual editors are accepted. The syntax is that of the standards, so that other programs read the
-same file; where a word processor or a habit has broken it, the message names the cause.
+Encodings and syntax are those of the standards, so that other programs read the same file; where an editor or a habit has
+broken them, the message names the cause.
 """
 
-import codecs
+import io
 import json
+import os
 import re
 import tomllib
 import unicodedata
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
+
+import tomli_w
 
 from node.io.file_lookup import exists, is_file, with_advice
 from node.io.schema import shown
@@ -24,22 +27,12 @@ MAX_DEPTH: Final = 24
 """Maximum number of levels of nested lists and tables. Deeper values could exceed the recursion limit of later code."""
 _TOO_DEEP: Final = f"nested too deeply: more than {MAX_DEPTH} deep"
 
-_MARKS: Final = {
-    codecs.BOM_UTF32_LE: "UTF-32LE",  # begins like the mark of UTF-16LE
-    codecs.BOM_UTF32_BE: "UTF-32BE",
-    codecs.BOM_UTF16_LE: "UTF-16LE",
-    codecs.BOM_UTF16_BE: "UTF-16BE",
-    codecs.BOM_UTF8: "UTF-8",
-}
-_ZEROS: Final = {"x000": "UTF-32LE", "000x": "UTF-32BE", "x0x0": "UTF-16LE", "0x0x": "UTF-16BE"}
-"""Without a byte-order mark, the zeros among the first bytes tell the encoding, because a document begins with ASCII."""
+_SAVE_AS_UTF_8: Final = "save it with the encoding UTF-8"
 _NO_TEXT: Final = {
     b"PK\x03\x04": "a zip archive or an office document; save it as plain text",
     b"\x1f\x8b": "compressed with gzip; unpack it",
     b"{\\rtf": "rich text (RTF); save it as plain text",
 }
-_NOT_WESTERN: Final = re.compile(rb"[\x80-\x9f\xa1-\xff]{4}|[\x81\x8d\x8f\x90\x9d]|[\xc2\xc3][\x80-\xbf]|\xe2[\x80-\xbf]{2}")
-"""Signs that a text is not Windows-1252: words of another alphabet, bytes that it lacks, and pieces of UTF-8."""
 _STRING_OR_COMMENT: Final = re.compile(
     r'"""(?:[^"\\]|\\.|"(?!""))*+"{0,5}|"(?:[^"\\\n]|\\.)*+"?|' r"'{3}(?:[^']|'(?!''))*+'{0,5}|'[^'\n]*+'?|#[^\n]*+", re.DOTALL
 )
@@ -60,18 +53,30 @@ class MissingFile(UnreadableFile):
 
 
 def read_toml(path: Path, *, pipe: bool = False) -> dict[str, Any]:
-    """Returns the content of a TOML file. `pipe`: see `read_text`. Raises ValueError with the reason."""
+    """Returns the content of a TOML file. `pipe`: see `read_bytes`. Raises ValueError with the reason."""
     return parse_toml(read_text(path, pipe=pipe))
 
 
 def read_json(path: Path, *, pipe: bool = False) -> Any:
-    """Returns the content of a JSON file. `pipe`: see `read_text`. Raises ValueError with the reason."""
-    return parse_json(read_text(path, MAX_JSON_BYTES, pipe=pipe))
+    """Returns the content of a JSON file. `pipe`: see `read_bytes`. Raises ValueError with the reason."""
+    return parse_json(read_bytes(path, MAX_JSON_BYTES, pipe=pipe))
 
 
-def read_text(path: Path, limit: int = MAX_TOML_BYTES, *, pipe: bool = False) -> str:
-    """Returns the text of a file of at most `limit` bytes. `pipe`: also read from a pipe or a device, although that might never
-    end. Raises UnreadableFile."""
+def read_text(path: Path, *, pipe: bool = False) -> str:
+    """Returns the text of a file in UTF-8, without a byte-order mark and with line feeds at the ends of its lines. `pipe`: see
+    `read_bytes`. Raises UnreadableFile."""
+    data = read_bytes(path, MAX_TOML_BYTES, pipe=pipe)
+    if b"\0" in data:  # without a byte-order mark, these encodings can be valid UTF-8
+        raise UnreadableFile(f"it is UTF-16, UTF-32 or no text at all; {_SAVE_AS_UTF_8}")
+    try:
+        return io.TextIOWrapper(io.BytesIO(data), "utf-8-sig").read()
+    except UnicodeDecodeError as error:
+        raise _undecodable(error) from None
+
+
+def read_bytes(path: Path, limit: int, *, pipe: bool = False) -> bytes:
+    """Returns the content of a text file of at most `limit` bytes. `pipe`: also read from a pipe or a device, although that might
+    never end. Raises UnreadableFile."""
     try:
         if not pipe and exists(path) and not is_file(path):
             raise UnreadableFile("not a file")
@@ -82,26 +87,15 @@ def read_text(path: Path, limit: int = MAX_TOML_BYTES, *, pipe: bool = False) ->
         raise kind(with_advice((error.strerror or str(error)).lower(), error)) from None
     if len(data) > limit:
         raise UnreadableFile(f"more than {limit:,} bytes")
-    return decode(data)
-
-
-def decode(data: bytes) -> str:
-    """Returns the text of a file in UTF-8, UTF-16, UTF-32 or Windows-1252, without a byte-order mark and with line feeds at the
-    ends of its lines. Raises UnreadableFile."""
     for start, what in _NO_TEXT.items():
         if data.startswith(start):
             raise UnreadableFile(f"it is {what}")
-    marked = next((name for mark, name in _MARKS.items() if data.startswith(mark)), None)
-    encoding = marked or _ZEROS.get("".join("x" if byte else "0" for byte in data[:4]))
-    try:
-        text = data.decode(encoding or "UTF-8")
-    except UnicodeDecodeError as error:
-        if encoding or _NOT_WESTERN.search(data):
-            line = data.count(b"\n", 0, error.start) + 1
-            raise UnreadableFile(f"not {encoding or 'UTF-8'} text in line {line}; save it with the encoding UTF-8") from None
-        text = data.decode("cp1252")
-    # Ctrl-Z ends files that `copy` has joined on Windows.
-    return text.lstrip("\ufeff").removesuffix("\x1a").replace("\r\n", "\n").replace("\r", "\n")
+    return data
+
+
+def _undecodable(error: UnicodeDecodeError) -> UnreadableFile:
+    line = error.object.count(b"\n", 0, error.start) + 1
+    return UnreadableFile(f"not {error.encoding.upper()} text in line {line}; {_SAVE_AS_UTF_8}")
 
 
 def parse_toml(text: str) -> dict[str, Any]:
@@ -124,16 +118,19 @@ def parse_toml(text: str) -> dict[str, Any]:
     return found
 
 
-def parse_json(text: str) -> Any:
-    """Parse JSON text. Raises ValueError with the reason, also for duplicate keys and values that are nested too deeply."""
+def parse_json(content: str | bytes) -> Any:
+    """Parse JSON. Raises ValueError with the reason, also for duplicate keys and values that are nested too deeply."""
     try:
-        found = json.loads(text, object_pairs_hook=_object)
+        found = json.loads(content, object_pairs_hook=_object)
         if not _too_deep(found):
             return found
         reason = _TOO_DEEP
     except RecursionError:
         reason = _TOO_DEEP
+    except UnicodeDecodeError as error:
+        raise _undecodable(error) from None
     except json.JSONDecodeError as error:
+        text = error.doc
         if not text.strip():
             reason = "it is empty"
         elif text[error.pos : error.pos + 1] in ("]", "}") and text[: error.pos].rstrip().endswith(","):
@@ -217,43 +214,36 @@ def _inside(value: Any) -> list[Any]:
 
 
 def dump(values: Mapping[str, Any]) -> str:
-    """Returns a table as TOML text. It may contain scalars, paths, arrays of these, tables, and one level of arrays of tables.
-    Keys whose value is None are left out. Raises ValueError for other values, such as dates or NaN."""
-    lines: list[str] = []
-    tables: list[tuple[str, Mapping[str, Any]]] = []
-    for key, value in values.items():
-        if isinstance(value, Mapping):
-            tables.append((f"[{_key(key)}]", value))
-        elif isinstance(value, list | tuple) and value and all(isinstance(item, Mapping) for item in value):
-            tables.extend((f"[[{_key(key)}]]", item) for item in value)
-        elif value is not None:
-            lines.append(f"{_key(key)} = {_scalar(value)}")
-    for header, table in tables:
-        lines += ["", header]
-        lines += [f"{_key(key)} = {_scalar(value)}" for key, value in table.items() if value is not None]
-    return "\n".join(lines).lstrip("\n") + "\n"
+    """Returns a table as TOML text. Paths become texts, and keys whose value is None are left out. Raises ValueError for a value
+    that TOML cannot hold."""
+    values = _plain(values)
+    sections = {key: value for key, value in values.items() if isinstance(value, dict) or _is_list_of_tables(value)}
+    try:
+        parts = [tomli_w.dumps({key: value for key, value in values.items() if key not in sections})]
+        for key, section in sections.items():
+            if isinstance(section, dict):
+                parts.append(tomli_w.dumps({key: section}))
+            else:
+                parts += [_repeated_table(key, table) for table in section]
+    except TypeError as error:
+        raise ValueError(f"cannot write this as TOML: {error}") from None
+    return "\n".join(filter(None, parts))
 
 
-def _key(key: str) -> str:
-    plain = key and key.isascii() and key.replace("_", "").replace("-", "").isalnum()
-    return key if plain else _scalar(key)
-
-
-_ESCAPES = {'"': '\\"', "\\": "\\\\", "\b": "\\b", "\t": "\\t", "\n": "\\n", "\f": "\\f", "\r": "\\r"}
-
-
-def _scalar(value: Any) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    if isinstance(value, int):
-        return str(value)
-    if isinstance(value, float) and value == value and value not in (float("inf"), float("-inf")):
-        return repr(value)
-    if isinstance(value, list | tuple) and not any(isinstance(item, Mapping) for item in value):
-        return "[" + ", ".join(map(_scalar, value)) + "]"
+def _plain(value: Any) -> Any:
     if isinstance(value, Mapping):
-        return "{ " + ", ".join(f"{_key(key)} = {_scalar(item)}" for key, item in value.items() if item is not None) + " }"
-    if isinstance(value, str) or hasattr(value, "__fspath__"):
-        text = str(value)
-        return '"' + "".join(_ESCAPES.get(c) or (f"\\u{ord(c):04x}" if ord(c) < 32 or ord(c) == 127 else c) for c in text) + '"'
-    raise ValueError(f"cannot write {value!r:.60} as TOML")
+        return {key: _plain(item) for key, item in value.items() if item is not None}
+    if isinstance(value, list | tuple):
+        return [_plain(item) for item in value]
+    return os.fspath(value) if isinstance(value, os.PathLike) else value
+
+
+def _is_list_of_tables(value: Any) -> bool:
+    return isinstance(value, list) and bool(value) and all(isinstance(item, dict) for item in value)
+
+
+def _repeated_table(key: str, table: dict[str, Any]) -> str:
+    """Returns a table under the header `[[key]]`. tomli-w would write short tables as `key = [{...}]`. But the manual and our
+    messages speak of `[[members]]` and `[[faults]]`, and a user could not append such a table to the other form."""
+    header = tomli_w.dumps({key: {}})
+    return f"[{header.strip()}]\n" + tomli_w.dumps({key: table}).removeprefix(header)

@@ -72,7 +72,7 @@ FIRST_FREE_PORT: Final = 1024
 """A node needs a privilege to listen on a lower port."""
 PACKAGES: Final = (
     "blake3>=1.0.11", "click>=8.5", "cryptography>=51.0.1", "llvmlite>=0.50", "msgpack>=1.2.2", "numba>=0.68", "numpy>=2.5.2",
-    "prometheus_client>=0.27", "pynacl>=1.6.2", "structlog>=26.1", "trio>=0.35", "zlib-ng>=1.1",
+    "prometheus_client>=0.27", "pynacl>=1.6.2", "structlog>=26.1", "tomli-w>=1.2", "trio>=0.35", "zlib-ng>=1.1",
 )  # fmt: skip
 """The packages that a node imports, as pyproject.toml requires them. The versions on the operator's machine say nothing about the
 hosts, which may have another Python or another processor."""

@@ -8,13 +8,13 @@ So a line also revokes certificates that the administrator does not know of, whi
 valid. The list is not signed, because anyone who can change it could also replace the authority's certificate in the same folder.
 """
 
+import json
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from node.io.documents import UnreadableFile, decode
 from node.io.durable_file import replace
 from node.io.file_lookup import with_advice
 
@@ -39,10 +39,8 @@ def read_revoked(path: Path) -> tuple[dict[str, int], list[str]]:
         return {}, []
     except OSError as error:
         return {}, [with_advice(f"{path}: cannot be read: {(error.strerror or str(error)).lower()}", error)]
-    try:
-        text = decode(data)
-    except UnreadableFile:
-        text = data.decode("utf-8", "replace")  # one damaged line must not undo the other revocations
+    # To refuse this file would be to let the revoked certificates in. So UTF-16 is read too, and a damaged line stops no other.
+    text = data.decode(json.detect_encoding(data), "replace")
     revoked: dict[str, int] = {}
     problems: list[str] = []
     for number, line in enumerate(text.splitlines(), 1):

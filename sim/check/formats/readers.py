@@ -8,7 +8,6 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Final
 
-from node.admin.tables.source import unicode_encoding
 from sim.check.formats.edn import DEPTH, MAX_VALUE, TOO_LARGE, TOO_LONG, EdnError, read_records, real
 from sim.check.formats.events import FormatError, LoadedHistory, fields, pair
 from sim.check.formats.files import read_file
@@ -67,10 +66,10 @@ def _decoded(data: bytes, source: str) -> str:
     head = data[:4096]
     if head.startswith(b"JEPSEN\0"):
         raise FormatError(f"{source}: this is Jepsen's binary file test.jepsen; {_INSTEAD}")
-    encoding = unicode_encoding(head)
-    if encoding is None and len(re.findall(rb"[\0-\x08\x0e-\x1a]", head)) > len(head) // 50:
+    if len(re.findall(rb"[\0-\x08\x0e-\x1a]", head)) > len(head) // 50:
         raise FormatError(
-            f"{source}: this is binary data, not text; if it is a file of Jepsen, such as test.fressian, {_INSTEAD}"
+            f"{source}: this is binary data or UTF-16, not UTF-8 text; if it is text, save it with the encoding UTF-8; if it is "
+            f"a file of Jepsen, such as test.fressian, {_INSTEAD}"
         )
     start = 0
     while len(data) - start > MAX_LINE_BYTES:
@@ -81,12 +80,10 @@ def _decoded(data: bytes, source: str) -> str:
                 f"{source}:{line}: the line is longer than {MAX_LINE_BYTES >> 20} MiB; write each event on its own line"
             )
         start = end + 1
-    try:
-        # Values are only compared with each other, so the bytes of an older encoding can stay as they are.
-        text = data.decode(encoding or "utf-8", "strict" if encoding else "surrogateescape")
-    except UnicodeDecodeError as error:
-        raise FormatError(f"{source}: not valid {error.encoding} at byte {error.start:,}; is the file cut off?") from None
-    return text.replace("\r\n", "\n").replace("\r", "\n").lstrip("\ufeff").removesuffix("\x1a")
+    # Values are only compared with each other, so the bytes of an older encoding can stay as they are.
+    text = data.decode("utf-8-sig", "surrogateescape")
+    # Ctrl-Z ends files that `copy` has joined on Windows.
+    return text.replace("\r\n", "\n").replace("\r", "\n").removesuffix("\x1a")
 
 
 def detect(text: str, source: str) -> str:

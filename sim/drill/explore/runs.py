@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from node.admin.errors import ClusterError
 from node.formats import take_version
+from node.io.documents import parse_toml
 from sim.check.assertable import Assertable
 from sim.check.reasons import Reason, because
 from sim.check.records import TOOK_EFFECT
@@ -86,7 +87,7 @@ class Runs:
     def _resume(self, settings: Mapping[str, Any]) -> None:
         path = self.folder / SETTINGS
         try:
-            before = json.loads(path.read_text(encoding="utf-8-sig"))
+            before = json.loads(path.read_bytes())
             take_version("the campaign", before, FORMAT)
             different = [key for key, value in settings.items() if before.get(key) != value]
         except (OSError, ValueError, AttributeError, TypeError) as error:
@@ -103,7 +104,7 @@ class Runs:
     def run(self, name: str, values: Values, seed: int) -> Outcome:
         """Return the outcome of a scenario. Raises what `sim.drill.run.prepare` does, OSError and HistoryError."""
         text, known = to_toml(values), self._known.get(name)
-        if known is not None and known.scenario == text and known.outcome != NOT_POSSIBLE:
+        if known is not None and known.outcome != NOT_POSSIBLE and parse_toml(known.scenario) == parse_toml(text):
             return known
         file, folder = self.save(Path("scenarios", name), values), self.folder / "runs" / name
         shutil.rmtree(folder, ignore_errors=True)  # of an interrupted run
@@ -139,7 +140,7 @@ def stored_kinds(out: Path | None) -> list[str]:
     if out is None:
         return []
     try:
-        return [str(kind) for kind in json.loads((out / SETTINGS).read_text(encoding="utf-8-sig"))["faults"]]
+        return [str(kind) for kind in json.loads((out / SETTINGS).read_bytes())["faults"]]
     except OSError, ValueError, LookupError, TypeError:
         return []
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from node.io.documents import MAX_DEPTH, decode, parse_json, parse_toml, read_json, read_toml
+from node.io.documents import MAX_DEPTH, dump, parse_json, parse_toml, read_json, read_toml
 from node.io.schema import Reader
 from node.io.security.revocation import read_revoked
 
@@ -16,30 +16,72 @@ def test_json_may_have_exactly_the_documented_number_of_levels(innermost: str) -
         parse_json("[" * (MAX_DEPTH + 1) + innermost + "]" * (MAX_DEPTH + 1))
 
 
-@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "utf-32-be", "cp1252"])
-def test_the_way_a_file_was_saved_changes_nothing(tmp_path: Path, encoding: str, end: str) -> None:
-    path, title = tmp_path / "file", "Größe – “5 €”"
-    path.write_bytes(f'# é\ntitle = """{title}\nb"""\n'.replace("\n", end).encode(encoding))
-    assert read_toml(path) == {"title": f"{title}\nb"}
-    path.write_bytes(f'{{{end}"title": "{title}"}}{end}'.encode(encoding))
-    assert read_json(path) == {"title": title}
-    path.write_bytes(f"client/a 1970-01-01T00:00:07Z{end}".encode(encoding))
+TITLE = "Größe – “5 €”"
+LINE_ENDS = ["\n", "\r\n", "\r"]
+UNICODE = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "utf-32-be"]
+
+
+@pytest.mark.parametrize("end", LINE_ENDS)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_a_byte_order_mark_and_the_line_ends_change_nothing_in_toml(tmp_path: Path, encoding: str, end: str) -> None:
+    path = tmp_path / "file"
+    path.write_bytes(f'# é\ntitle = """{TITLE}\nb"""\n'.replace("\n", end).encode(encoding))
+
+    assert read_toml(path) == {"title": f"{TITLE}\nb"}
+
+
+@pytest.mark.parametrize("end", LINE_ENDS)
+@pytest.mark.parametrize("encoding", UNICODE)
+def test_json_may_be_in_any_encoding_of_unicode(tmp_path: Path, encoding: str, end: str) -> None:
+    path = tmp_path / "file"
+    path.write_bytes(f'{{{end}"title": "{TITLE}"}}{end}'.encode(encoding))
+
+    assert read_json(path) == {"title": TITLE}
+
+
+@pytest.mark.parametrize("end", LINE_ENDS)
+@pytest.mark.parametrize("encoding", [*UNICODE, "cp1252"])
+def test_no_way_to_save_the_list_undoes_a_revocation(tmp_path: Path, encoding: str, end: str) -> None:
+    path = tmp_path / "file"
+    path.write_bytes(f"# {TITLE}{end}client/a 1970-01-01T00:00:07Z{end}".encode(encoding))
+
     assert read_revoked(path) == ({"client/a": 7}, [])
 
 
 @pytest.mark.parametrize(
     ("data", "cause"),
     [
-        ('\na = "Привет"'.encode("cp1251"), "not UTF-8 text in line 2"),
-        ('a = "é"\n'.encode() + 'b = "é"'.encode("cp1252"), "not UTF-8 text in line 2"),
-        ("a = 1".encode("utf-16")[:-1], "not UTF-16"),
+        ('\na = "Привет"'.encode("cp1251"), "not UTF-8 text in line 2; save it"),
+        ('\na = "é"'.encode("cp1252"), "not UTF-8 text in line 2; save it"),
+        ('a = "é"\n'.encode("utf-8-sig") + 'b = "é"'.encode("cp1252"), "not UTF-8 text in line 2; save it"),
+        *(("a = 1".encode(encoding), "UTF-16, UTF-32.*save it") for encoding in UNICODE[2:]),
         (b"{\\rtf1", "rich text"),
+        (b"a = 1\n\x1a", "U[+]001A.*remove it"),
     ],
 )
-def test_other_encodings_are_not_guessed(data: bytes, cause: str) -> None:
+def test_toml_in_another_encoding_is_refused_with_the_cause(tmp_path: Path, data: bytes, cause: str) -> None:
+    (tmp_path / "file").write_bytes(data)
+
     with pytest.raises(ValueError, match=cause):
-        decode(data)
+        read_toml(tmp_path / "file")
+
+
+@pytest.mark.parametrize(
+    ("data", "cause"), [('\n"é"'.encode("cp1252"), "not UTF-8 text in line 2"), ("[1]".encode("utf-16")[:-1], "not UTF-16")]
+)
+def test_json_that_cannot_be_decoded_is_refused_with_the_cause(tmp_path: Path, data: bytes, cause: str) -> None:
+    (tmp_path / "file").write_bytes(data)
+
+    with pytest.raises(ValueError, match=cause):
+        read_json(tmp_path / "file")
+
+
+def test_a_user_can_append_a_table_to_those_that_were_written() -> None:
+    faults = [{"kind": "kill"}, {"limits": {"up": 1}}, {}]
+
+    text = dump({"faults": faults, "file": Path("a"), "seed": None}) + '[[faults]]\nkind = "pause"\n'
+
+    assert parse_toml(text) == {"file": "a", "faults": [*faults, {"kind": "pause"}]}
 
 
 @pytest.mark.parametrize(

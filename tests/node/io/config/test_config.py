@@ -1,7 +1,6 @@
 """Tests of a node's configuration: how it is read, and that all mistakes are reported at once."""
 
 import dataclasses
-import math
 import tomllib
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
@@ -261,7 +260,7 @@ def test_a_table_within_a_table_is_written_as_toml() -> None:
 
 
 def test_values_that_cannot_be_written_as_toml_are_refused() -> None:
-    for value in (math.nan, {"a": [{"b": 1}]}, datetime.now(UTC)):
+    for value in (b"bytes", {"a": [None]}, {1: 2}):
         with pytest.raises(ValueError, match="cannot write"):
             documents.dump({"x": value})
 

@@ -89,7 +89,7 @@ CALLS = st.tuples(st.sampled_from(["read", "write", "cas"]), st.sampled_from(["o
     st.booleans(),
     st.sampled_from(list(LAYOUTS)),
     st.sampled_from(PRINTED),
-    st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"]),
+    st.sampled_from(["utf-8", "utf-8-sig"]),
     st.sampled_from(["\n", "\r\n", "\r"]),
 )
 def test_every_layout_and_encoding_gives_the_operations_that_were_written(

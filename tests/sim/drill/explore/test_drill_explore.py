@@ -150,6 +150,19 @@ def test_a_campaign_is_resumed_with_the_kinds_that_it_has_stored(tmp_path, monke
     assert drills.made == made
 
 
+def test_a_stored_run_counts_although_its_scenario_has_another_layout(tmp_path, monkeypatch):
+    drills = Drills(monkeypatch)
+    to_toml = runs.to_toml
+    with monkeypatch.context() as earlier:
+        earlier.setattr(runs, "to_toml", lambda values: to_toml(values).replace("\n", "\n\n"))
+        campaign(tmp_path / "out", ["partition"]).run(shrinks=False)
+    made = list(drills.made)
+
+    campaign(tmp_path / "out", ["partition"]).run(shrinks=False)
+
+    assert drills.made == made
+
+
 @pytest.mark.medium
 def test_a_campaign_does_not_pass_if_a_kind_had_no_effect_or_a_run_was_not_possible(tmp_path, monkeypatch):
     drills = Drills(monkeypatch)
