@@ -454,7 +454,6 @@ MOVED: Final = {
     "node.admin.columns": "node.admin.interactions.columns",
     "node.admin.deployment:*": "node.admin.deployment.files",
     "node.admin.download": "node.admin.backup.download",
-    "node.admin.earlier_imports": "node.admin.interactions.earlier_imports",
     "node.admin.events": "node.admin.interactions.events",
     "node.admin.exporting": "node.admin.model.exporting",
     "node.admin.factors": "node.admin.model.factors",

@@ -18,8 +18,8 @@ import msgpack
 MAX_DEPTH: Final = 100
 """How deeply lists and dicts may be nested in a field of any type. msgpack has a higher limit, which depends on its version."""
 LONGEST_FLAT_LIST: Final = 1 << 20
-"""Maximum number of elements of a field that is declared as a list of single values. Older releases had no such limit, so it must
-admit every block that they could commit: no frame has room for this many valid payloads with their kinds."""
+"""Maximum number of elements of a field that is declared as a list of single values. A stored block may be older than this limit,
+so it must admit every block that was ever committed: no frame has room for this many valid payloads with their kinds."""
 MAX_NESTED_VALUES: Final = 1 << 18
 """Maximum number of elements, keys and values in all other lists, dicts and dataclasses of a message together."""
 

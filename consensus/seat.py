@@ -52,8 +52,8 @@ class Seat:
 
     def check(self, kind: int, payload: bytes) -> str | None:
         """Return None if a member may vote for this payload, and otherwise what is wrong with it. Clients must have signed it,
-        and it may have at most 4 MiB + 4 KiB. Do not check again what is stored, or what a quorum has voted for: an older
-        release may have committed a longer payload."""
+        and it may have at most 4 MiB + 4 KiB. Do not check again what is stored, or what a quorum has voted for: a stored
+        block may be older than this limit."""
         if len(payload) > MAX_PAYLOAD_BYTES:
             return f"a payload of {len(payload)} bytes; the limit is {MAX_PAYLOAD_BYTES}"
         return self._check(kind, payload)

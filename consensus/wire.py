@@ -21,14 +21,25 @@ from consensus.nesting import MAX_DEPTH, FieldReader, depth_of, read_flat_list
 
 VERSION: Final = 11
 """Version of the wire format. Peers exchange it in the first frame of every connection."""
-OLDEST: Final = 4
-"""The oldest version that this program also speaks. So the nodes of a cluster can be upgraded one by one. Later versions only add
-fields at the end of messages, and messages that a cluster can do without (`register`)."""
+OLDEST: Final = 10
+"""The oldest version that this program also speaks: that of the last release, 0.8.0. So the nodes of a cluster can be upgraded
+one by one. Later versions only add fields at the end of messages, and messages that a cluster can do without (`register`).
+
+BFT journals store `Vote`, `Timeout` and `CheckpointVote` as they are encoded here. If one of these gets a field, it must keep its
+entry in `added` even when `OLDEST` has passed that version."""
 
 
 def speaks(version: int) -> bool:
     """Return whether this program can use this version of the wire format."""
     return OLDEST <= version <= VERSION
+
+
+def too_old_text(who: str, version: int) -> str:
+    """Return what an operator is told about a program whose version of the wire format is below `OLDEST`."""
+    return (
+        f"{who} speaks version {version} of the wire format, so it is older than 0.8.0. "
+        "Upgrade through 0.8.0, or stop all nodes and upgrade nodes and clients together"
+    )
 
 
 MAX_FRAME_BYTES: Final = 8 << 20

@@ -140,7 +140,7 @@ class SharesQueries(Protocol):
 
 
 class HasFormats(Protocol):
-    """Optional addition to `Machine`, for a machine that has gained commands since an earlier release. Formats are numbered, and
+    """Optional addition to `Machine`, for a machine that has gained commands over time. Formats are numbered, and
     each has all commands of the one before. `node.requests.formats` says how nodes use this."""
 
     newest_format: int

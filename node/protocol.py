@@ -52,7 +52,7 @@ class Code(IntEnum):
     """This node is a witness: it votes and stores the log, but does not apply it. Ask another one."""
 
 
-# These words are part of the wire format. The messages have no code for these cases, so programs of every release look for them.
+# These words are part of the wire format. The messages have no code for these cases, so the receiver looks for them.
 CERTIFICATE_REFUSED: Final = "the certificate"
 """The reason of a `Goodbye` begins with this if the sender refuses the receiver's certificate."""
 NOT_ALL_UPGRADED: Final = "every member must run a release that knows this command"
@@ -119,7 +119,7 @@ class Goodbye:
     reason: str
 
 
-@register(44, added={"newest_format": 6})
+@register(44)
 @dataclass(slots=True)
 class SharedSettings:
     """Settings that must be equal on all members, as `key=value`. Members exchange them right after `Hello`. `contact`: where the
@@ -337,7 +337,7 @@ class ChangeMembers:
     seen: list[str]
 
 
-@register(99, since=8)
+@register(99)
 @dataclass(slots=True)
 class MoveLeadership:
     """Ask the leader to hand over to `successor` (Raft only). Only the operator may send this."""
@@ -346,11 +346,7 @@ class MoveLeadership:
     successor: str
 
 
-COMMITTEES_SINCE: Final = 9
-"""The version of the wire format that added changes of a BFT committee."""
-
-
-@register(96, since=COMMITTEES_SINCE)
+@register(96)
 @dataclass(slots=True)
 class ChangeCommittee:
     """Ask a member of a BFT cluster to consent to the next committee, as soon as that is ready (`consensus.bft.epochs.change`).
@@ -362,7 +358,7 @@ class ChangeCommittee:
     seconds: int
 
 
-@register(95, since=COMMITTEES_SINCE)
+@register(95)
 @dataclass(slots=True)
 class CommitteeRequest:
     """Ask a node of a BFT cluster which committees have followed that of `epoch`. A client that knows no roster yet sends epoch
@@ -483,7 +479,7 @@ class MembersAnswer:
     leader: str | None
 
 
-@register(79, since=COMMITTEES_SINCE)
+@register(79)
 @dataclass(slots=True)
 class Committees:
     """Answer to `CommitteeRequest`. `request` is 0 if the node sends it unasked, because it has entered another epoch.
@@ -514,11 +510,8 @@ class HistoryPart:
 
 # ------------------------------------------------------------------------- writes through a follower (`node.replica.tunnels`)
 
-TUNNELS_SINCE: Final = 8
-"""The version of the wire format that added these messages."""
 
-
-@register(97, since=TUNNELS_SINCE)
+@register(97)
 @dataclass(slots=True)
 class ToLeader:
     """A client asks a follower to pass `body` to `leader`: an encoded `OpenSession`, `Submit` or `Ping`. `number` counts the
@@ -530,7 +523,7 @@ class ToLeader:
     body: bytes
 
 
-@register(50, since=TUNNELS_SINCE)
+@register(50)
 @dataclass(slots=True)
 class FromClient:
     """A follower passes on a `ToLeader` that `owner` has sent on its `connection`. `certificate`, `valid_from`: the name in that
@@ -545,7 +538,7 @@ class FromClient:
     body: bytes
 
 
-@register(51, since=TUNNELS_SINCE)
+@register(51)
 @dataclass(slots=True)
 class ToClient:
     """The leader asks a follower to send a `FromLeader` on the `connection` of `owner`."""
@@ -558,7 +551,7 @@ class ToClient:
     mistake: bool
 
 
-@register(98, since=TUNNELS_SINCE)
+@register(98)
 @dataclass(slots=True)
 class FromLeader:
     """`body` is an encoded reply of the leader, or a `Goodbye` that ends the tunnel. `number` counts the replies in this `tunnel`

@@ -120,7 +120,7 @@ class Certificates:
     checkpoint: bytes
 
 
-@register(28, added={"known_block": 10})
+@register(28)
 @dataclass(slots=True)
 class ReadRequest:
     """Asks for the highest quorum certificate that the receiver knows. From the replies of a quorum, the sender knows how far the
@@ -154,7 +154,7 @@ class CheckpointVote:
     signature: bytes
 
 
-@register(35, since=7)
+@register(35)
 @dataclass(slots=True)
 class Consent:
     """The sender agrees that leaders follow the power domains from now on (`switch`). `domains` has one byte for each member:
@@ -164,7 +164,7 @@ class Consent:
     signature: bytes
 
 
-@register(36, since=8)
+@register(36)
 @dataclass(slots=True)
 class Probe:
     """Asks for a `ProbeReply` (`health`). `sent_at` is a time of the sender's clock. `suspects` has one byte for each member that
@@ -174,7 +174,7 @@ class Probe:
     suspects: bytes
 
 
-@register(37, since=8)
+@register(37)
 @dataclass(slots=True)
 class ProbeReply:
     """Repeats `sent_at` of a probe. `write_time`: how many microseconds the sender's latest disk write took. `padding` is
@@ -188,7 +188,7 @@ class ProbeReply:
 # ------------------------------------------------------------------------------------- changes of the committee
 
 
-@register(31, since=9, added={"dry_run_height": 10, "dry_run_since": 10})
+@register(31)
 @dataclass(slots=True)
 class RollCall:
     """Asks a member of this committee or the next for its `Presence` (`change`). `roster`: the digest of the next committee's
@@ -201,19 +201,19 @@ class RollCall:
     dry_run_since: int = 0
 
 
-@register(32, since=9, added={"dry_runs": 10})
+@register(32)
 @dataclass(slots=True)
 class Presence:
     """The sender could work as a member, and has applied the log up to index `applied`. The signature proves its key.
-    `dry_runs`: its latest results (`dry_run.encode_results`), or None if it runs release 0.7.0."""
+    `dry_runs`: its latest results (`dry_run.encode_results`)."""
 
     roster: bytes
     applied: int
     signature: bytes
-    dry_runs: bytes | None = None
+    dry_runs: bytes
 
 
-@register(33, since=9)
+@register(33)
 @dataclass(slots=True)
 class ChangeConsent:
     """The sender agrees that the roster with this digest follows the committee of `epoch`, if a block ends the epoch at
@@ -226,7 +226,7 @@ class ChangeConsent:
     signature: bytes
 
 
-@register(34, since=9)
+@register(34)
 @dataclass(slots=True)
 class NewsRequest:
     """The sender is in `epoch`, and has committed the log up to `committed_index`. It asks for `Certificates`, or for the
@@ -236,7 +236,7 @@ class NewsRequest:
     committed_index: int
 
 
-@register(38, since=9, added={"high_qc": 10})
+@register(38)
 @dataclass(slots=True)
 class Handover:
     """The encoded checkpoint certificate that ends `epoch`, and names the next committee (`lineage`). `high_qc`: the

@@ -62,8 +62,8 @@ class Timing:
     """A member whose committee names power domains asks for their schedule from this height on (`switch`). With 1, a new cluster
     begins with it. Simulations set more, to switch a cluster while it runs."""
     probation_height: int = 1
-    """A member asks for the switch to probation (`switch`) from this height on. 0: never, like a member of release 0.4.0. Only
-    simulations change it."""
+    """A member asks for the switch to probation (`switch`) from this height on. 0: never, as in a saved plan that does not
+    name it. Only simulations change it."""
     probation_from_start: int = 0
     """(*) If it is not 0, a chain whose first block has the power domains has probation from that block on, without consents. It
     has no effect on a chain that has begun already."""

@@ -70,7 +70,7 @@ class AppendEntries:
     entries: list[bytes]
 
 
-@register(6, added={"lost": 5, "nonce": 11})
+@register(6, added={"nonce": 11})
 @dataclass(slots=True)
 class AppendEntriesReply:
     """On success, the follower's log agrees with the leader's up to `index` and is durable up to there. On failure, `index` is

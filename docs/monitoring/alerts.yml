@@ -22,7 +22,7 @@ groups:
           summary: "A node runs on battery power. It will stop when the battery is empty."
           description: "Check whether the generator has started. If not, move services that must not stop to another power domain."
       - alert: MemberSilent
-        expr: "ridethrough_server_member_silent or (ridethrough_server_silent_members > 0 unless ignoring (member) ridethrough_server_member_silent)"
+        expr: "ridethrough_server_member_silent"
         for: 0ms
         keep_firing_for: 1m
         labels:
@@ -31,7 +31,7 @@ groups:
           summary: "A node no longer gets messages (with BFT: votes) from some other member.{{ with $labels.member }} The member is {{ . }}.{{ end }}"
           description: "If other nodes still receive messages from the member, check the network between the two. If not, check the member."
       - alert: MemberSlow
-        expr: "max without (instance, pod, node, domain) (ridethrough_server_member_slow) or (ridethrough_server_slow_members > 0 unless ignoring (member) ridethrough_server_member_slow)"
+        expr: "max without (instance, pod, node, domain) (ridethrough_server_member_slow)"
         for: 5000ms
         keep_firing_for: 1m
         labels:
@@ -40,7 +40,7 @@ groups:
           summary: "A member is much slower than the others. Writes wait for it whenever it leads, or a quorum needs it.{{ with $labels.member }} The member is {{ . }}.{{ end }}"
           description: "Check its disk, its CPU and its network."
       - alert: MemberBehind
-        expr: "max without (instance, pod, node, domain) (ridethrough_server_member_behind) or (ridethrough_server_members_behind > 0 unless ignoring (member) ridethrough_server_member_behind)"
+        expr: "max without (instance, pod, node, domain) (ridethrough_server_member_behind)"
         for: 5000ms
         keep_firing_for: 1m
         labels:
@@ -49,7 +49,7 @@ groups:
           summary: "A member is far behind the log, or cannot store it. If a quorum needs it, writes stop until it has caught up.{{ with $labels.member }} The member is {{ . }}.{{ end }}"
           description: "If it has just returned, wait for it before you stop another member. If not, check whether its disk is full or slow, and whether its links can carry the writes."
       - alert: ClientsMissMember
-        expr: "max without (instance, pod, node, domain) (ridethrough_server_member_missed_by_clients) or (ridethrough_server_members_missed_by_clients > 0 unless ignoring (member) ridethrough_server_member_missed_by_clients)"
+        expr: "max without (instance, pod, node, domain) (ridethrough_server_member_missed_by_clients)"
         for: 5000ms
         keep_firing_for: 1m
         labels:
@@ -85,7 +85,7 @@ groups:
           summary: "A node knows no leader. Nothing can be written. Queries are still answered, from a state that is no longer updated."
           description: "Repair failed members until a majority runs."
       - alert: StateGrowsOld
-        expr: "ridethrough_server_state_age_ratio > 0.75 or (ridethrough_server_state_age_seconds > 0.75 unless ridethrough_server_state_age_ratio)"
+        expr: "ridethrough_server_state_age_ratio > 0.75"
         for: 0ms
         keep_firing_for: 1m
         labels:

@@ -75,7 +75,7 @@ async def connected_to(where: ClusterAddress, *, follow: bool = True, roster: Ro
         async with open_client(where, name=DEFAULT_CLIENT, signing=signing) as client:
             yield client
     except (BadCommand, BadQuery) as error:
-        raise ClusterError(switching.explained(str(error)), FAILED if switching.is_for_upgraded(str(error)) else USAGE) from None
+        raise ClusterError(str(error), FAILED if switching.is_for_upgraded(str(error)) else USAGE) from None
     except ClientError as error:
         raise ClusterError(str(error), NOT_RUNNING) from None
     except CertificateError as error:

@@ -12,6 +12,7 @@ from consensus.bft.committee import Committee, CommitteeError
 from consensus.patience import LONGEST_US
 from node.admin import blocking, connection
 from node.admin.access import Access
+from node.admin.due_switches import DueSwitch, due_switches
 from node.admin.errors import NOT_RUNNING, ClusterError
 from node.admin.results import JsonResult, ModelUsage
 from node.admin.statuses import ask_statuses, lags, leader_among
@@ -60,6 +61,7 @@ class DeployedStatus(JsonResult):
     that signs."""
     alarms: dict[str, list[str]]
     model: ModelUsage | None
+    due_switches: list[DueSwitch]
 
 
 def status(access: Access) -> DeployedStatus:
@@ -136,6 +138,7 @@ def _judge(access: Access, client: Client, answers: Mapping[str, StatusFields | 
         has_quorum=has_quorum,
         alarms=raised_by({name: node.status for name, node in nodes.items()}),
         model=ModelUsage.newest(statuses),
+        due_switches=due_switches(statuses.values(), access.folder.resolve(), is_local=False),
     )
 
 
@@ -162,7 +165,7 @@ def is_readable(status: StatusFields) -> bool:
         for piece in facts.get("evidence", ()):
             numbers.append(piece["round"])
             texts += [piece["node"], piece["kind"]]
-    except AttributeError, KeyError, TypeError, ValueError, OverflowError, RecursionError:
+    except AttributeError, KeyError, TypeError, ValueError, ArithmeticError, RecursionError:
         return False
     complete = status.keys() >= {"quarantined", "digest", "digest_index"}
     return complete and all(type(one) is int for one in numbers) and all(type(one) is str for one in texts)

@@ -159,7 +159,7 @@ def member_tables(members: Iterable[Member], *, with_keys: bool = False) -> list
 
 def with_hash(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
     """Return the settings of a new cluster. It uses BLAKE3, unless `settings` name SHA-256. That is the nodes' default, and is
-    left out, because older versions do not know the key."""
+    left out."""
     storage = {"hash": BLAKE3, **settings.get("storage", {})}
     if storage["hash"] == SHA256:
         del storage["hash"]
@@ -173,7 +173,7 @@ versions. Other clusters keep the nodes' default: a BFT node may need memory for
 
 def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str, protocol: str = RAFT) -> dict[str, Mapping[str, Any]]:
     """Return the settings of a new cluster. A ranking cluster gets the newest model and rules, unless the table `ranking` names
-    others. With model 1, that table is left out, because older versions do not know it. Raises ClusterError if it is wrong."""
+    others. With model 1, which needs no command, that table is left out. Raises ClusterError if it is wrong."""
     tables = dict(settings)
     given = tables.pop("ranking", {})
     if machine != "ranking":

@@ -17,7 +17,7 @@ class JsonResult:
 
     @classmethod
     def read(cls, values: Mapping[str, Any]) -> Self:
-        """Return the result whose `as_json` gives `values`. They may come from a process of another release, so unknown keys are
+        """Return the result whose `as_json` gives `values`. They may come from a process of another version, so unknown keys are
         ignored, and missing ones get their defaults."""
         return cls(**{name: from_json(hint, values[name]) for name, hint in _hints(cls).items() if name in values})
 

@@ -312,8 +312,7 @@ def configure(
     settings have this revision (`queries.stats`); that of model 1 is 0. None: any revision. `model`: switch to this model, 2 or
     3, unless the machine has a later one. None: model 1, with which every machine begins, becomes model 3; the others stay.
     `rules`: switch model 3 to these rules, 1 to 3, unless it has later ones. None: a machine that this command switches to
-    model 3 gets the newest rules, and `forgetting=2` unless `settings` say otherwise; the others keep theirs. Release 0.4.0 needs
-    `rules=1` or `model=2`, release 0.5.0 at most `rules=2`, and releases 0.6.0 and 0.7.0 a number for `rules`."""
+    model 3 gets the newest rules, and `forgetting=2` unless `settings` say otherwise; the others keep theirs."""
     table = (settings or ModelSettings()).stored_table()
     if rules is None and model != 2:
         if FORGETTING_KEY not in table:

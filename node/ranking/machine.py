@@ -266,7 +266,7 @@ class RankingMachine:
                 what = "user" if table == Table.USER else "item"
                 return encode_result(Status.UNKNOWN, f"row {place}: there is no {what} {row}; nothing was changed")
         width = len(deltas) // len(rows)
-        # Rows as long as those of model 1 have always been filled up with zeros. Earlier releases kept all others out of the log.
+        # Rows as long as those of model 1 have always been filled up with zeros. No log of format 3 has any others.
         if table != Table.BIAS and width != self.settings.factors:
             if width != state.settings.factors:
                 return self._other_width(width)
@@ -440,7 +440,7 @@ class RankingMachine:
         """Return the setting `forgetting` after a command that gives it this value. None leaves it as it is."""
         state = self._state
         if not state.can_forget:
-            return wanted or None  # with 0, the state stays one that release 0.6.0 can read
+            return wanted or None  # with 0, the snapshot keeps its format and its digest
         return state.settings_of(state.live()).forgetting if wanted is None else wanted
 
     def _hide(self, fields: list[Any]) -> bytes:
@@ -593,8 +593,8 @@ class RankingMachine:
     def _stats(self) -> bytes:
         state = self._state
         later = {}
-        if state.rules >= 2:  # until then, the answer is the same as that of a member which runs release 0.4.0
-            # Later rules have a key of their own, for the sake of older clients (`LATER_RULES_KEY`).
+        if state.rules >= 2:
+            # Later rules have a key of their own (`LATER_RULES_KEY`).
             later = {RULES_KEY: 2} | {key: state.extra.get(key, 0) // ONE for key in (VOTES, FADED_VOTES)}
         if state.rules >= 3:
             later |= {LATER_RULES_KEY: state.rules} | {key: state.extra.get(key, 0) for key in EXPIRED.values()}

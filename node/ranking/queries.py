@@ -10,8 +10,7 @@ IMPORTED  [3, source]                                                      -> ho
 ROWS  [4, table, version, first row]                                       -> rows of the model (`node.ranking.answering.rows`)
        With an optional fifth field `true`, the answer has more columns.
 SIMILAR  [5, item, k, candidates | nil, exclude | nil, version]            -> like RANK
-
-A query that uses no optional field is understood by every release."""
+"""
 
 import operator
 from collections.abc import Sequence
@@ -38,12 +37,10 @@ DEFAULT_NEWEST: Final = 40
 MAX_NEWEST: Final = 1000
 """The items for reserved places are drawn from at most so many of the newest items."""
 LATER_RULES_KEY: Final = "later_rules"
-"""The answer to STATS has rules above 2 under this key, and 2 under `rules`. With a higher number there, the clients of release
-0.5.0 would refuse to change any setting."""
+"""The answer to STATS has rules above 2 under this key, and 2 under `rules`. That is so on the wire of 0.8.0, and the members of
+a BFT cluster must give equal answers during an upgrade."""
 LATER_FORGETTING_KEY: Final = "later_forgetting"
-"""The answer to STATS has `forgetting=2` under this key. Under its own, the clients of release 0.7.0 would refuse to change any
-setting."""
-NO_RESERVED_PLACES: Final = "the node runs an older release, which cannot reserve such places for new items; upgrade all nodes"
+"""The answer to STATS has `forgetting=2` under this key, for the same reason."""
 
 MODEL: Final = "model"
 """The answer comes from the learned tables and the user's history."""
@@ -171,11 +168,6 @@ def similar(
     return _pack((int(QueryKind.SIMILAR), large_as_text(item), k, _listed(candidates), _listed(exclude) or None, version))
 
 
-def is_from_older_node(reason: str) -> bool:
-    """Return whether a node has refused a query of `rank` because its release does not know so many fields."""
-    return "a ranking query is [1, user," in reason
-
-
 def _listed(ids: Sequence[Id] | None) -> Any:
     return None if ids is None else large_as_text([ids] if isinstance(ids, str) else list(ids))
 
@@ -193,7 +185,7 @@ def stats() -> bytes:
     """Return a STATS query: for the numbers of users, items and interactions, the versions, the serving version, and whether
     learning is frozen. Also `model` (1 to 3), `settings` (name -> value, with the limits `max_users` and `max_items`), `revision`
     (how often CONFIGURE has set them), `hidden` (the number of hidden items), and `bytes` (the size that counts for
-    `max_state_bytes`); nodes of earlier releases leave these out. With the rules 2, there are also `rules`, `votes` (of all
+    `max_state_bytes`). With the rules 2, there are also `rules`, `votes` (of all
     interactions since the switch), and `faded_votes` (how many of these the rule against floods has taken away). With the
     rules 3, `expired_users` and `expired_items` say how many the setting `expire` has dropped. `settings` has
     `forgetting` only if that has ever been 1 or 2."""
@@ -210,15 +202,14 @@ def rows(table: str, version: str = SERVING, first: int = 0, *, details: bool = 
     """Return a ROWS query: the rows of the table `users` or `items` in a version of the model, from row number `first` on. An
     answer has as many rows as fit; ask again for the others. `node.ranking.answering.rows.decode_rows` decodes it.
 
-    `details` adds the columns `recent` and `hidden`, and `next`, which is the `first` of the following query. Nodes whose
-    statistics have no key `model` refuse that."""
+    `details` adds the columns `recent` and `hidden`, and `next`, which is the `first` of the following query."""
     return _pack((int(QueryKind.ROWS), table, version, first, *([True] if details else [])))
 
 
 def encode_ranking(ranking: Ranking) -> bytes:
     """Return the answer to RANK."""
     fields = ranking.source, ranking.version, ranking.items, ranking.scores
-    answer: bytes = msgpack.packb((*fields, ranking.new) if ranking.new else fields)  # older clients expect four fields
+    answer: bytes = msgpack.packb((*fields, ranking.new) if ranking.new else fields)  # most answers need only four fields
     return answer
 
 
@@ -234,7 +225,7 @@ def decode_stats(answer: bytes) -> dict[str, Any]:
         table[RULES_KEY] = table.pop(LATER_RULES_KEY)
     if table.get("model", 1) > 1 and "settings" in table:
         table["settings"].setdefault(EXPIRE_KEY, 0)  # a node leaves it out while it is 0
-    # A node has this beside the settings, because the clients of release 0.6.0 could not change any if they saw it there.
+    # A node has this setting beside the others (see `LATER_FORGETTING_KEY`).
     for key in (FORGETTING_KEY, LATER_FORGETTING_KEY):
         if key in table:
             table["settings"][FORGETTING_KEY] = table.pop(key)

@@ -112,7 +112,7 @@ _MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {
 MODEL: Final = 3
 """The newest model, which new clusters get. A machine runs model 1 until it applies a CONFIGURE command."""
 RULES: Final = 3
-"""The newest rules of model 3, which new clusters get. Release 0.4.0 has the rules 1, and release 0.5.0 the rules 2.
+"""The newest rules of model 3, which new clusters get.
 
 With the rules 2, the regulars of a small site are no flood, a published version keeps the settings `OF_A_VERSION`, and a hidden
 id stays hidden when it is deleted. With the rules 3, removed users and items count for nothing, and their rows are used again.
@@ -188,8 +188,8 @@ class ModelSettings:
         return table
 
     def stored_table(self) -> dict[str, int]:
-        """Return the settings as commands, snapshots and digests have them. Earlier releases do not know `expire`, so it is left
-        out while it is 0."""
+        """Return the settings as commands, snapshots and digests have them. Their formats before the rules 3 lack `expire`, so
+        it is left out while it is 0."""
         table = self.to_table()
         if not self.expire:
             del table[EXPIRE_KEY]

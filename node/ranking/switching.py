@@ -1,4 +1,4 @@
-"""How a cluster gets to a later model or later rules: which commands older nodes lack, and the first command of a new cluster."""
+"""How a cluster gets to a later model or later rules: the formats of commands, and the first command of a new cluster."""
 
 import reprlib
 from collections.abc import Mapping
@@ -25,17 +25,6 @@ MODEL_KEY: Final = "model"
 """In a table of settings, this key has the number of the model."""
 NEEDS_MODEL_2: Final = "this needs model 2 or later, and the cluster has model 1; `configure model=3` switches it"
 
-_UNKNOWN_KIND: Final[str] = msgpack.unpackb(commands.UNKNOWN_KIND)[1]
-_UNKNOWN_MODEL: Final = "this release knows the settings of model 2, not of model"
-"""What a release without model 3 says to the switch."""
-_UNKNOWN_RULES: Final = ("CONFIGURE needs these names", "can switch to the rules 2,", "CONFIGURE needs a value for each")
-"""What release 0.4.0 says to a command that names rules, and what release 0.5.0 says to the rules 3 and to `expire`."""
-_UNKNOWN_FORGETTING: Final = (
-    "and perhaps expire and rules",
-    "forgetting must be an integer from 0 to 1",
-    "first_forgetting must be 1, or",
-)
-"""What release 0.6.0 says to `forgetting`, and what release 0.7.0 says to its value 2."""
 _LAST_KIND_OF_MODEL_1: Final = int(commands.Kind.IMPORT)
 _DELTA: Final = int(commands.Kind.DELTA)
 _CONFIGURE: Final = int(commands.Kind.CONFIGURE)
@@ -99,12 +88,11 @@ def of_new_cluster(table: Mapping[str, Any]) -> dict[str, Any]:
     do not exist."""
     model, settings = split_model(table, MODEL)
     rules, settings = split_rules(settings, model, RULES)
-    # A table that names the rules may be meant for the nodes of an earlier release, or be that of an existing cluster.
+    # A table that names the rules may be that of an existing cluster, which must keep its value of `forgetting`.
     if rules == RULES and RULES_KEY not in table:
         settings.setdefault(FORGETTING_KEY, STEADY_FORGETTING)
     if _is_zero(settings.get(FORGETTING_KEY)):
-        del settings[FORGETTING_KEY]  # it means the same, and release 0.6.0 refuses a file that has this key
-    # Release 0.4.0 refuses a file that names rules.
+        del settings[FORGETTING_KEY]  # a file without the key means the same, as does one without `rules=1`
     return {MODEL_KEY: model, **({RULES_KEY: rules} if rules > 1 else {}), **settings}
 
 
@@ -116,7 +104,7 @@ def first_command(table: Mapping[str, Any]) -> bytes:
     """Return the command that gives a new cluster the model and the settings in `table`. It is empty for model 1, with which
     every machine begins. Raises ValueError if a name or a value is wrong."""
     model, settings = split_model(table, MODEL)
-    # The files that release 0.4.0 wrote name no rules, and must give the same command on its nodes as on upgraded ones.
+    # A stored configuration that names no rules has the rules 1, and must always give the same command.
     rules, settings = split_rules(settings, model, 1)
     if model > 1:
         return commands.configure(ModelSettings().changed(settings), model=model, rules=rules)
@@ -126,9 +114,8 @@ def first_command(table: Mapping[str, Any]) -> bytes:
 
 
 def model_of(stats: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the statistics of a model (`queries.stats`), with the keys that a node of an earlier release leaves out."""
-    first = {name: value for name, value in RankingSettings().to_table().items() if name != "static"}
-    return {MODEL_KEY: 1, RULES_KEY: 1, "revision": 0, "settings": first, "hidden": 0, **stats}
+    """Return the statistics of a model (`queries.stats`) with the key `rules`, which a node leaves out while they are 1."""
+    return {RULES_KEY: 1, **stats}
 
 
 def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
@@ -148,7 +135,7 @@ def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> byte
     before = ModelSettings() if stats[MODEL_KEY] == 1 else ModelSettings(**stats["settings"])
     after = before.changed(settings)
     if (after.forgetting or 0) == (before.forgetting or 0):
-        after = replace(after, forgetting=before.forgetting)  # None stays None, which the nodes of earlier releases need
+        after = replace(after, forgetting=before.forgetting)  # None stays None, so the command needs no later format
     # A script that asks for model 2, or for the rules 2, also works with a new cluster, which has all that these have.
     if after == before and model <= stats[MODEL_KEY] and rules <= present_rules:
         return b""
@@ -156,16 +143,5 @@ def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> byte
 
 
 def is_for_upgraded(reason: str) -> bool:
-    """Return whether a node has refused a command because it, or another member, may run a release that lacks it."""
-    return reason.startswith(NOT_ALL_UPGRADED) or _is_from_older_node(reason)
-
-
-def explained(reason: str) -> str:
-    """Return the reason why a node has refused a command, with advice if that node is of a release that lacks it."""
-    if _is_from_older_node(reason):
-        return f"{NOT_ALL_UPGRADED}, but the node that has got it runs an older one; upgrade all nodes"
-    return reason
-
-
-def _is_from_older_node(reason: str) -> bool:
-    return any(words in reason for words in (_UNKNOWN_KIND, _UNKNOWN_MODEL, *_UNKNOWN_RULES, *_UNKNOWN_FORGETTING))
+    """Return whether a node has refused a command because another member may not know its format (`node.requests.formats`)."""
+    return reason.startswith(NOT_ALL_UPGRADED)

@@ -26,7 +26,7 @@ class CommitteeDesk:
         self._lineage: Lineage | None = None if core is None else core.lineage
         self._operator = operator
         self._listeners: dict[Connection, None] = {}
-        """The connections that have asked, and are told of each change. Clients of earlier releases never ask."""
+        """The connections that have asked, and are told of each change."""
 
     def change(self, message: ChangeCommittee, owner: str, now: int, out: Out) -> MembersAnswer:
         """Pass the request of the client `owner` to the core, and return the answer."""

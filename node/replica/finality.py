@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 VERSION: Final = 2
 """The format of a proof with handovers."""
 FIRST_EPOCH_VERSION: Final = 1
-"""The format of a proof without handovers, which earlier releases can verify, too."""
+"""The format of a proof without handovers."""
 MAX_BLOCKS: Final = 1024
 """Maximum number of blocks in a proof. Without faults, a proof has two."""
 

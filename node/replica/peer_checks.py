@@ -7,7 +7,7 @@ one node that has acknowledged the old one. So they first fetch that node's chec
 They do not wait for a member that cannot be the only one to know. With Raft, that is one which has not led since the entry was
 made. A BFT client needs the same result from several members, so there it is any set of fewer members than that.
 
-A node without any check cannot tell whether its code is new, so it asks, too. But its peers may run a release that does not
+A node without any check cannot tell whether its code is new, so it asks, too. But its peers may run 0.8.0, which does not
 answer. So it waits for them only briefly, unless some of them turn out to have checks."""
 
 from collections import Counter

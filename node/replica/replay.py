@@ -307,7 +307,7 @@ class Replay:
             self._backlog.waits = False
 
     def note_report(self, sender: NodeId, report: DigestReport) -> None:
-        """Note a peer's digest. It is all that a node of an older release tells."""
+        """Note a peer's digest. It is all that a node of 0.8.0 tells."""
         if self._peers is not None and not report.code:
             self._peers.note_older_release(sender, report.index)
             self._backlog.waits = False

@@ -742,6 +742,8 @@ class Replica:
                 what: {"used": one.used, "limit": one.limit, "makes_room": one.makes_room, "expired": one.expired}
                 for what, one in state.abilities.usage.usage_of_limits().items()
             }
+        if state.abilities.formats is not None and not state.witness:
+            fields["command_format"] = self.writes.formats.needed()
         if core.facts:
             fields["facts"] = core.facts
         return fields

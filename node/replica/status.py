@@ -24,12 +24,15 @@ class UsageFields(TypedDict):
 
 
 class OptionalFields(TypedDict, total=False):
-    """The fields that a status may lack. The first four come from a real node's process, so a simulated node has none."""
+    """The fields that a status may lack. The first six come from a real node's process, so a simulated node has none."""
 
     version: str
-    """The version of Ridethrough that the node runs. Those before 0.4.0 do not say."""
+    """The version of Ridethrough that the node runs."""
     compiled: bool
-    """Whether the node's hot modules are compiled to machine code (`make native`). Those before 0.5.0 do not say."""
+    """Whether the node's hot modules are compiled to machine code (`make native`)."""
+    machine: str
+    hash: str
+    """These two are `machine` and `storage.hash` of the node's configuration. Nodes of 0.8.0 do not say."""
     certificates: dict[str, int]
     """Certificate -> whole days until it expires."""
     not_a_member: str | None
@@ -50,15 +53,16 @@ class OptionalFields(TypedDict, total=False):
     """From a machine that learns (`node.machine.WatchesSurges`)."""
     votes: int
     faded_votes: int
-    """These two are from such a machine as well (`node.machine.FadesVotes`). Nodes before 0.5.0 do not say."""
+    """These two are from such a machine as well (`node.machine.FadesVotes`)."""
     usage: dict[str, UsageFields]
     """What is limited (a key of `LIMIT_NAMES`) -> its usage, from a machine that can become full (`node.machine.ReportsUsage`).
-    Witnesses and nodes of earlier releases do not say."""
+    Witnesses do not say."""
+    command_format: int
+    """The format of commands that the state needs (`node.machine.HasFormats`). Witnesses and nodes of 0.8.0 do not say."""
 
 
 class StatusFields(OptionalFields):
-    """The status of a replica. Fields `..._index` are indexes of log entries; fields `..._us` are microseconds. A node of an
-    earlier release may lack some fields."""
+    """The status of a replica. Fields `..._index` are indexes of log entries; fields `..._us` are microseconds."""
 
     node: str
     role: str
@@ -76,7 +80,7 @@ class StatusFields(OptionalFields):
     """This field and the one before are signs of an older copy of a disk, see `CoreView`. 0 if there is none."""
     rejoining: list[str]
     """Members that count for no quorum, because their disks have lost promises. A Raft leader knows that of its followers, and
-    any other node only of itself. Nodes before 0.9.0 do not say."""
+    any other node only of itself. Nodes of 0.8.0 do not say."""
     chain: str
     digest: str | None
     digest_index: int | None
@@ -120,8 +124,7 @@ class StatusFields(OptionalFields):
     slow: list[str]
     """Members that are much slower than the others. This node may be among them."""
     behind: list[str]
-    """Voters that have not failed, but could not soon help to commit (`node.replica.lag`). This node may be among them. Nodes
-    before 0.8.0 do not say."""
+    """Voters that have not failed, but could not soon help to commit (`node.replica.lag`). This node may be among them."""
     missed: list[str]
     """Members that clients cannot reach although this node hears them."""
     members: list[str]
@@ -147,7 +150,7 @@ class StatusFields(OptionalFields):
     writes_refused_for_space: bool
     """With Raft, this field and the one before are known to a leader only."""
     write_obstacle: str | None
-    """Why writes do not succeed, as far as this node can tell (`node.replica.readiness`). None if they do. Nodes before 0.9.0 do
+    """Why writes do not succeed, as far as this node can tell (`node.replica.readiness`). None if they do. Nodes of 0.8.0 do
     not say."""
     uptime_us: int
     stopping: bool
@@ -155,7 +158,7 @@ class StatusFields(OptionalFields):
 
 
 def epoch_of(status: Mapping[str, Any]) -> int:
-    """Return the epoch of a BFT node with this status. It is 1 for all other nodes, and for those of releases up to 0.6.0."""
+    """Return the epoch of a BFT node with this status. It is 1 for all other nodes."""
     epoch = (status.get("facts") or {}).get("epoch")
     return epoch if type(epoch) is int else 1
 
@@ -172,7 +175,7 @@ def is_rejoining(status: Mapping[str, Any]) -> bool:
 
 
 def known_usage(status: Mapping[str, Any]) -> dict[str, UsageFields]:
-    """Return the field `usage` of a status, without limits that only a later release knows. Empty if the field is missing."""
+    """Return the field `usage` of a status, without limits that this program does not know. Empty if the field is missing."""
     usage = status.get("usage") or {}
     return {what: one for what in LIMIT_NAMES if (one := usage.get(what)) is not None}
 

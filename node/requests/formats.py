@@ -1,12 +1,12 @@
 """Keeps commands out of the log that some member could not apply (`node.machine.HasFormats`), and puts the first command of a new
 cluster into it.
 
-Three things keep a node of an older release from applying a log differently from the others:
+Three things keep a node that lacks a format from applying a log differently from the others:
 
 1. A command of a newer format than the state uses is accepted only while every member is connected and has said that it knows
    this format (`FormatGate.refusal`).
 2. Once the state uses the newer format, nodes refuse the connections of older ones (`node.io.server.incoming`).
-3. The entry with such a command begins with a group at which older releases stop (`node.state.blocks.needs_group`). This also
+3. The entry with such a command begins with a group at which such a node stops (`node.state.blocks.needs_group`). This also
    holds for a node that is started on its own disk, or that gets the entry before the others have applied it.
 """
 

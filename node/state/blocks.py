@@ -76,8 +76,8 @@ def limits_group(limits: Limits) -> Group:
 
 
 def needs_group(format: int) -> Group:
-    """A group that stops every node whose machine lacks this format of commands. It has the kind LIMITS, because older releases
-    stop at malformed limits, but skip a group of an unknown kind."""
+    """A group that stops every node whose machine lacks this format of commands. It has the kind LIMITS, as in every stored log:
+    a group of an unknown kind would be skipped."""
     return LIMITS, NEEDS, format
 
 

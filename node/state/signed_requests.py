@@ -78,8 +78,8 @@ def submit_statement(
 
 def nonce_batch(cluster: str, key: bytes, sign: Callable[[bytes], bytes]) -> tuple[int, bytes]:
     """Return (kind, payload) of a batch with which a member can rejoin (`consensus.bft.storage.rejoining`). `key` is the public
-    half of a new random key, and `sign` signs with it. The batch opens a session that is never used, so every release accepts
-    it."""
+    half of a new random key, and `sign` signs with it. The batch opens a session that is never used, so it needs no kind of its
+    own."""
     opening = signed_open_group(key, 0, sign(open_statement(cluster, key, 0)))
     return BLOCK_KINDS[SHA256], encode_block([opening])
 
@@ -136,7 +136,7 @@ class RequestCheck:
     """`Machine.check`. This function, `_max_command_bytes`, `_hash` and `cluster` must be the same on all members."""
     _max_command_bytes: int = 65_536
     _hash: str = SHA256
-    """The hash function that is allowed besides SHA-256. Older versions of this program know no other one."""
+    """The hash function that is allowed besides SHA-256."""
     _formats: HasFormats | None = None
     """The machine, if it has formats of commands."""
     _verified: OrderedDict[Signed, None] = field(default_factory=OrderedDict)

@@ -574,7 +574,7 @@ def plan_kinds(trait: Trait) -> tuple[str, ...]:
 
 
 def cuts_links(kind: str) -> bool:
-    """Returns whether a kind of [[faults]] lets no data pass. A supervisor of another release may name an unknown kind."""
+    """Returns whether a kind of [[faults]] lets no data pass. A supervisor of another version may name an unknown kind."""
     return kind in IN_SCENARIOS and IN_SCENARIOS[kind].harm == "cuts"
 
 

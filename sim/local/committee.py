@@ -71,8 +71,8 @@ class LocalSite:
     def unused_name(self, used: Collection[str]) -> str:
         return self._cluster.unused_name(used)
 
-    def prepare(self, new: Sequence[Joining], upgraded: Collection[str]) -> None:
-        self._cluster = layout.keep_committees(self._cluster, self.lineage, upgraded)
+    def prepare(self, new: Sequence[Joining]) -> None:
+        self._cluster = layout.keep_committees(self._cluster, self.lineage)
         for one in new:
             if one.node not in self.nodes():
                 self._cluster = layout.add_node(self._cluster, one.domain, name=one.node)[0]
@@ -98,7 +98,6 @@ class LocalSite:
             remove_folder(self._cluster.node_folder(name))
         else:
             self._progress(f"{name} is removed; its data stays in {self._cluster.node_folder(name)}")
-        self._cluster = layout.forget_committees(self._cluster)
 
     def report(self) -> dict[str, Any]:
         """Say what remains to be done after a change, and return the members."""

@@ -1,7 +1,6 @@
 """The world of a drill with real processes."""
 
 import contextlib
-import subprocess
 import sys
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -10,26 +9,23 @@ from typing import Any, Final
 
 import trio
 
-from consensus.hashing import SHA256
-from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.errors import NOT_RUNNING, ClusterError
 from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
-from node.io.config.config import BY_DOMAINS, BY_NAMES
 from node.io.file_lookup import exists, is_dir
-from node.ranking.switching import MODEL_KEY
 from sim.check.records import WorldRecord
 from sim.faults.byzantine.naming import strategy_name
 from sim.faults.effects import CutEffects, LinkEffects, MemoryUse
 from sim.faults.fault_keys import FaultKeys
 from sim.local.attackers import Attackers
 from sim.local.folder import layout
-from sim.local.folder.layout import LocalClusterFolder, marked, running_drill
+from sim.local.folder.layout import marked, running_drill
 from sim.local.network import namespaces
 from sim.local.network.links import OUTSIDE, Pair
 from sim.local.operate import address_of
 from sim.local.process import gone, now_us
-from sim.local.supervisor import control, earlier_requests
+from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import LinkFaults, Supervisor
 from sim.scenario.scenario import Scenario, serving_of
@@ -121,13 +117,9 @@ class LocalDrillWorld:
         return (await self.control.aask(Supervisor.upgrade, node)).started_at
 
     async def begin_on_node(self, node: str, kind: str, keys: FaultKeys) -> int:
-        if not self.control.takes_any_kind:
-            return await earlier_requests.begin(self.control.acall, kind, keys, seed=0, node=node)
         return (await self.control.aask(Supervisor.begin_on_node, node, kind, keys.given_keys())).at
 
     async def end_on_node(self, node: str, kind: str) -> int:
-        if not self.control.takes_any_kind:
-            return await earlier_requests.end(self.control.acall, kind, node)
         return (await self.control.aask(Supervisor.end_on_node, node, kind)).at
 
     async def throttled_us(self, node: str) -> int:
@@ -143,8 +135,6 @@ class LocalDrillWorld:
         await self.control.aask(Supervisor.declare_lost, node)
 
     async def begin_on_links(self, label: str, pairs: Sequence[Pair], kind: str, keys: FaultKeys, seed: int) -> int:
-        if not self.control.takes_any_kind:
-            return await earlier_requests.begin(self.control.acall, kind, keys, seed, label=label, pairs=pairs)
         return (await self.control.aask(LinkFaults.begin_on_links, label, pairs, kind, keys.given_keys(), seed)).laid_at
 
     async def heal(self, label: str) -> int:
@@ -192,23 +182,17 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
 
     All processes and namespaces are removed at the end, even after an error. Raises ClusterError or LinksError.
     """
+    command = None if before is None else node_command(before)
     shape = scenario.cluster
     settings: dict[str, Mapping[str, Any]] = {"timing": shape.timing, "storage": shape.storage, "serving": serving_of(scenario)}
-    if before is not None:  # that version may know no other hash function, model or schedule of leaders
-        settings["storage"] = {**shape.storage, "hash": SHA256}
-        settings["ranking"] = {MODEL_KEY: 1} if scenario.workload.machine == "ranking" else {}
     made = layout.create(
         folder / "cluster", shape.nodes, shape.domains, scenario.workload.machine,
         settings=settings, network=links,
         protocol=shape.protocol, stop=shape.stop, lie=shape.lie, founders=shape.founders,
-        leaders=BY_DOMAINS if before is None else BY_NAMES,
         witnesses=shape.witnesses, placement=shape.placement,
         byzantine={member.node: strategy_name(member.strategy, shape.protocol) for member in scenario.liars},
     )  # fmt: skip
-    if before is not None:
-        create_journals(before, made)
     begin_us = now_us()
-    command = None if before is None else node_command(before)
     folders = plugin_folders([made.protocol, made.machine])
     control.start(made.folder, die_with_parent=True, node_command=command, plugin_folders=folders)
     other_version = before is not None and before.resolve() != Path(__file__).resolve().parents[2]
@@ -257,19 +241,6 @@ def attached(cluster_folder: Path, folder: Path) -> Iterator[LocalDrillWorld]:
 # Nodes that run another version of this program, to test upgrades
 
 
-_CREATE: Final = """
-import sys
-from pathlib import Path
-from node.io.disk import FileDisk
-from node.journal import Identity, Journal
-data, marks_folder, cluster, node = sys.argv[1:]
-disk = FileDisk(Path(data), Path(marks_folder))
-disk.perform(Journal.create_ops(Identity(cluster, node), disk.journal_reserve(8 << 20)))
-disk.close()
-"""
-"""Runs in the other version, so it uses the import paths that every version knows."""
-
-
 def _python(program: Path) -> list[str]:
     """Return the beginning of a command that runs Python code with the modules of the other version. `program`: the folder with
     its sources. If it has an environment `.venv`, that version runs with its own Python and libraries."""
@@ -280,20 +251,8 @@ def _python(program: Path) -> list[str]:
 
 
 def node_command(program: Path) -> list[str]:
-    """Return the command line that runs a node with the other version, for `sim.local.supervisor.control.start`."""
-    return [*_python(program), "-m", "node.io", "--config", "{config}"]
-
-
-def create_journals(program: Path, cluster: LocalClusterFolder) -> None:
-    """Let the other version create the empty journals of a new cluster again, because it may not be able to read ours. Raises
-    ClusterError."""
+    """Return the command line that runs a node with the other version, for `sim.local.supervisor.control.start`. Raises
+    ClusterError if `program` is no checkout."""
     if not is_dir(program / "node" / "io"):
         raise ClusterError(f"{program}: not a checkout of this project; the folder must contain node/ and consensus/")
-    for place in cluster.nodes:
-        folders = [cluster.node_folder(place.id) / name for name in ("data", "platter")]
-        for path in [path for folder in folders for path in folder.iterdir()]:
-            path.unlink()
-        words = [*_python(program), "-c", _CREATE, *map(str, folders), cluster.cluster, place.id]
-        done = subprocess.run(words, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise ClusterError(f"{program}: cannot create a journal: {done.stderr.strip()[-300:]}", FAILED)
+    return [*_python(program), "-m", "node.io", "--config", "{config}"]

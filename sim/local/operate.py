@@ -16,6 +16,7 @@ from node import ranking
 from node.admin import blocking, connection, proofs
 from node.admin.awaited_members import explain_rejoining
 from node.admin.deployment import files as deployment
+from node.admin.due_switches import due_switches
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.known_committees import folders_of_others
 from node.admin.statuses import ask_statuses
@@ -243,7 +244,9 @@ def status(folder: Path, links: bool = False) -> ClusterStatus:
             lies=strategy or None,
             lies_told=read_lies(cluster.node_folder(name) / LIES_FILE) if strategy else None,
         )
-    state = replace(state, nodes=nodes, folder=cluster.folder)
+    reported = [answer for answer in answers.values() if not isinstance(answer, str)]
+    due = due_switches(reported, cluster.folder.resolve(), is_local=True)
+    state = replace(state, nodes=nodes, folder=cluster.folder, due_switches=due)
     return with_conclusions(state, cluster.protocol, cluster.stop, in_turn=cluster.has_committee)
 
 

@@ -63,8 +63,8 @@ class Disks(Protocol):
     def hang(self, marks_folder: Path, on: bool) -> None:
         """With `on`, make every fsync of the node hang. Without, let them return again."""
 
-    def slow(self, marks_folder: Path, delay_us: int) -> bool:
-        """Make every fsync of the node take this much longer. Returns False if its version cannot do that."""
+    def slow(self, marks_folder: Path, delay_us: int) -> None:
+        """Make every fsync of the node take this much longer."""
 
     def is_held(self, marks_folder: Path) -> bool:
         """Return whether the node is waiting between a write and its fsync, or was when it died."""
@@ -179,14 +179,11 @@ def hang(marks_folder: Path, on: bool) -> None:
             file.write(bytes([TRAP_HANGING if on else TRAP_OFF]))
 
 
-def slow(marks_folder: Path, delay_us: int) -> bool:
-    """Make every fsync of the running process take this much longer. Returns False if its version cannot do that."""
+def slow(marks_folder: Path, delay_us: int) -> None:
+    """Make every fsync of the running process take this much longer."""
     with open(marks_folder / TRAP, "r+b") as file:
-        old = file.read()[SYNC_DELAY]
-        if old:
-            file.seek(SYNC_DELAY.start)
-            file.write(delay_us.to_bytes(len(old), "little"))
-        return bool(old)
+        file.seek(SYNC_DELAY.start)
+        file.write(delay_us.to_bytes(SYNC_DELAY.stop - SYNC_DELAY.start, "little"))
 
 
 def damage_journal(data: Path, rng: Random) -> tuple[str, int]:

@@ -13,6 +13,7 @@ from typing import Any, Literal, Self, cast
 
 from consensus.raft.membership import read_texts
 from node.admin.awaited_members import explain_rejoining
+from node.admin.due_switches import DueSwitch
 from node.admin.results import JsonResult as JsonResult
 from node.admin.results import LeaderMoved as LeaderMoved
 from node.admin.results import ModelUsage
@@ -391,7 +392,7 @@ class LinkFault(JsonResult):
 @dataclass(frozen=True)
 class ClusterStatus(JsonResult):
     """The result of `status`. Its text has a line for each node. The supervisor leaves out `folder`, and what only the nodes
-    can tell: `leader`, `alarms` and `model`."""
+    can tell: `leader`, `alarms`, `model` and `due_switches`."""
 
     cluster: str
     machine: str
@@ -408,7 +409,9 @@ class ClusterStatus(JsonResult):
     alarms: dict[str, list[str]] = field(default_factory=dict)
     """Name of each alarm whose condition holds now -> the nodes that it is about."""
     model: ModelUsage | None = None
-    """None with another machine than the ranking model, or if only nodes of earlier releases answer."""
+    """None with another machine than the ranking model, or if no node with a sound state answers."""
+    due_switches: list[DueSwitch] = field(default_factory=list)
+    """What an upgraded cluster of real nodes must still switch, to work as a new one does."""
 
     @property
     def needs_no_leader(self) -> bool:
@@ -469,22 +472,6 @@ class TimeTaken(JsonResult):
 
     node: str
     taken_us: int
-
-
-@dataclass(frozen=True)
-class DiskHung(JsonResult):
-    """The answer to `hang`."""
-
-    node: str
-    hung_at: int
-
-
-@dataclass(frozen=True)
-class DiskReleased(JsonResult):
-    """The answer to `unhang`."""
-
-    node: str
-    released_at: int
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ def percent(share: float | None) -> str:
 
 
 def of_whole_run(verdict: RunVerdict) -> str:
-    """Returns one line. It is empty for a run without load, and for one of an earlier release."""
+    """Returns one line. It is empty for a run without load, and for a stored verdict without these figures."""
     if "service" not in verdict or (run := verdict["service"]["run"])["write_availability"] is None:
         return ""
     text = f"Writes were served {percent(run['write_availability'])} of the time"

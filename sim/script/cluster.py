@@ -179,7 +179,6 @@ class ScriptedCluster(ABC):
         if not isinstance(fault, results.NodesAffected | None):
             raise ClusterError(f"heal({fault!r}): give what partition() or another fault has returned, or nothing to heal all")
         state = self._state()
-        # With the supervisor of an earlier release this is empty, because its status does not list the faults of nodes.
         on_nodes = [(kind, name) for name, node in state.nodes.items() for kind in node.faults]
         if fault is not None:
             return [self._end_on_node(kind, name) for kind, name in on_nodes if kind == fault.kind and name in fault.nodes]

@@ -30,7 +30,7 @@ def switch_leaders(cluster: LocalCluster, wait_s: float, progress: Callable[[str
             "which chooses its leaders itself; `status` shows the present one"
         )
     status = cluster.status()
-    _require_all_upgraded(status)
+    _require_all_running(status)
     if files.leaders != BY_DOMAINS:
         layout.write_configs(dataclasses.replace(files, leaders=BY_DOMAINS))
     restarted = []
@@ -45,13 +45,10 @@ def switch_leaders(cluster: LocalCluster, wait_s: float, progress: Callable[[str
     return {"leaders": BY_DOMAINS, "restarted": restarted}
 
 
-def _require_all_upgraded(status: ClusterStatus) -> None:
+def _require_all_running(status: ClusterStatus) -> None:
     silent = [name for name, node in status.nodes.items() if node.status is None]
     if silent:
         raise ClusterError(f"the switch needs every member, but there is no answer from {', '.join(silent)}; start them", FAILED)
-    older = [name for name in status.nodes if "leaders" not in _facts(status, name)]
-    if older:
-        raise ClusterError(f"the switch needs every member, but an older release runs on {', '.join(older)}; upgrade it", FAILED)
 
 
 def _has_switched(status: ClusterStatus) -> bool:

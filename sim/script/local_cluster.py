@@ -117,7 +117,7 @@ class LocalCluster(ScriptedCluster):
         - `base_port`: the first of a new cluster's consecutive ports; by default free ones are found.
         - `settings`: tables for every node's configuration, such as `{"storage": {"archive": False}}` or
           `{"ranking": {"max_users": 5_000_000}}`.
-        - `leaders`: BFT only; `domains` (default), or `names`, the schedule of leaders that earlier releases know.
+        - `leaders`: BFT only; `domains` (default), or `names`, in whose order the members then lead.
         - `seed`: for the random choices of faults, such as what a power cut tears. It does not make real processes repeat a run.
         - `record`: whether the clients record their operations for `verify` and `history`.
         """
@@ -398,9 +398,7 @@ class LocalCluster(ScriptedCluster):
         returns as soon as it can, so that the script sees the outage."""
         if seed is None and self._seeds_of_cuts is not None:
             seed = self._seeds_of_cuts.getrandbits(32)
-        if at_once:  # only then, because the supervisor of an earlier release does not know this argument
-            return self._ask(Supervisor.cut, domain=domain, trap=trap, seed=seed, at_once=True)
-        return self._ask(Supervisor.cut, domain=domain, trap=trap, seed=seed)
+        return self._ask(Supervisor.cut, domain=domain, trap=trap, seed=seed, at_once=at_once)
 
     def restore(self, domain: str, *, wait: float = START_SECONDS) -> results.PowerRestored:
         """Restore the power of a domain, or of `all` without power, and wait up to `wait` seconds until its nodes serve."""

@@ -204,7 +204,7 @@ class ClusterOptions:
         comparisons = [(name, getattr(self, name), value) for name, value in found.items()]
         if self.placement and not cluster.founders:
             comparisons.append(("placement", self.placement, tuple(len(cluster.of_domain(name)) for name in cluster.domains)))
-        # A folder does not name the first model and the first rules, because earlier releases do not know these keys.
+        # A folder does not name the first model and the first rules.
         tables = {**cluster.settings, "ranking": {MODEL_KEY: 1, RULES_KEY: 1, **cluster.settings.get("ranking", {})}}
         for table, values in (self.settings or {}).items():
             comparisons += [(f"{table}.{key}", value, tables.get(table, {}).get(key)) for key, value in values.items()]

@@ -44,7 +44,7 @@ class VirtualSite:
     def unused_name(self, used: Collection[str]) -> str:
         return next(name for name in self._world.unused if name not in used)
 
-    def prepare(self, new: Sequence[Joining], upgraded: Collection[str]) -> None:
+    def prepare(self, new: Sequence[Joining]) -> None:
         for one in new:
             if one.node not in self.nodes():
                 self._world.add_node(one.domain, witness=False)

@@ -14,9 +14,10 @@ from work import lines_executed, peak_bytes
 
 import node.protocol
 from consensus import wire
-from consensus.raft.extensions.survey import Ping
+from consensus.bft.messages import CheckpointVote, Timeout, Vote
 from consensus.raft.messages import AppendEntriesReply
 from consensus.wire import LONGEST_LIST, MAX_INT, SHORT_BYTES, SMALL, WireError, decode, encode
+from node.protocol import TrialWanted
 
 plain: Any = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text(max_size=5) | st.binary(max_size=5),
@@ -238,19 +239,33 @@ def test_register_can_be_told_the_element_type_of_a_list() -> None:
 
 
 def test_a_message_of_a_later_version_is_unknown_to_an_older_receiver() -> None:
-    assert [wire.is_known(Ping(1, True), version) for version in (4, 5, 6)] == [False, False, True]
+    assert [wire.is_known(TrialWanted(1), version) for version in (10, 11, 12)] == [False, True, True]
     assert wire.is_known(AppendEntriesReply(1, True, 0, 0, 0, 0), wire.OLDEST)
 
 
 def test_an_older_receiver_gets_only_the_fields_that_it_knows_and_they_have_default_values_on_the_way_back() -> None:
-    reply = AppendEntriesReply(3, False, 9, 7, 2, 1, True, 4, lost=True)
+    reply = AppendEntriesReply(3, False, 9, 7, 2, 1, True, 4, lost=True, nonce=5)
     older = wire.encode_for(reply, wire.OLDEST)
-    assert len(msgpack.unpackb(older)) == len(msgpack.unpackb(wire.encode(reply))) - 2
-    assert wire.decode(older) == dataclasses.replace(reply, lost=False)
+    assert len(msgpack.unpackb(older)) == len(msgpack.unpackb(wire.encode(reply))) - 1
+    assert wire.decode(older) == dataclasses.replace(reply, nonce=0)
     assert wire.encode_for(reply, wire.VERSION) == wire.encode(reply)
     shorter = msgpack.packb(msgpack.unpackb(older)[:-1])
-    with pytest.raises(wire.WireError, match="AppendEntriesReply has 10 fields, got 7"):
+    with pytest.raises(wire.WireError, match="AppendEntriesReply has 10 fields, got 8"):
         wire.decode(shorter)
+
+
+@pytest.mark.parametrize(
+    ("stored", "message"),
+    [
+        ([21, 1, 7, b"block", b"signature"], Vote(1, 7, b"block", b"signature")),
+        ([22, 1, 7, b"qc", b"tc", b"signature"], Timeout(1, 7, b"qc", b"tc", b"signature")),
+        ([30, 1, b"checkpoint", b"signature"], CheckpointVote(1, b"checkpoint", b"signature")),
+    ],
+)
+def test_the_messages_in_the_oldest_bft_journals_are_read_although_their_wire_version_is_not_spoken(
+    stored: list[object], message: object
+) -> None:
+    assert decode(msgpack.packb(stored)) == message
 
 
 def test_this_program_speaks_exactly_the_versions_from_the_oldest_to_its_own() -> None:

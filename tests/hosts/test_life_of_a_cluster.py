@@ -1,4 +1,4 @@
-"""Follows the guides for one operator through the life of a cluster, under load: it is deployed with an earlier release,
+"""Follows the guides for one operator through the life of a cluster, under load: it is deployed with the last release,
 upgraded, loses power and a disk, gets new certificates and a new member, and is backed up and recovered."""
 
 import json
@@ -8,7 +8,6 @@ import subprocess
 import pytest
 from application import Application
 from documented_commands import ROOT
-from host_image import NEW_PYTHON
 from real_hosts import command, with_addresses
 from real_node import wait_until
 
@@ -18,15 +17,15 @@ pytestmark = pytest.mark.slow
 
 HOSTS, UPGRADE, BACKUP = "run-on-several-machines.md", "upgrade-a-cluster.md", "back-up-and-recover.md"
 CLUSTER, RESTORED = "clusters/production", "clusters/restored"
-RELEASES = {"0.4.0": "1f3032a7", "0.5.0": "2ac7050b"}
+LAST_RELEASE = "a8feb607"
 FOURTH_HOST = with_addresses(" --host 10.0.0.4=D")
 
 
 class Operator:
     """Does what the guides say. They show the command for the first host, which is repeated for the others."""
 
-    def __init__(self, hosts, protocol, machine, release):
-        self.hosts, self.protocol, self.machine, self.release = hosts, protocol, machine, release
+    def __init__(self, hosts, protocol, machine):
+        self.hosts, self.protocol, self.machine = hosts, protocol, machine
         self.numbers = [1, 2, 3, 4] if protocol == "bft" else [1, 2, 3]
         """Node nN runs on host N."""
 
@@ -52,10 +51,10 @@ class Operator:
         return wait_until(all_have_applied, "all nodes have caught up", 300)
 
 
-@pytest.mark.parametrize(("protocol", "machine", "release"), [("raft", "ranking", "0.5.0"), ("bft", "kv", "0.4.0")])
-def test_no_acknowledged_write_is_lost_from_the_deployment_to_the_recovery(hosts, tmp_path, request, protocol, machine, release):
-    operator, application = Operator(hosts, protocol, machine, release), Application(hosts, machine)
-    if release == "0.5.0":
+@pytest.mark.parametrize(("protocol", "machine"), [("raft", "ranking"), ("bft", "kv")])
+def test_no_acknowledged_write_is_lost_from_the_deployment_to_the_recovery(hosts, tmp_path, request, protocol, machine):
+    operator, application = Operator(hosts, protocol, machine), Application(hosts, machine)
+    if protocol == "raft":
         hosts[3].image = request.getfixturevalue("other_image")
     hosts.boot(1, 2, 3, 4)
     deploy_the_release(operator, tmp_path / "release")
@@ -76,9 +75,9 @@ def test_no_acknowledged_write_is_lost_from_the_deployment_to_the_recovery(hosts
 
 
 def deploy_the_release(operator, release):
-    """Do what the guide of the earlier release said."""
+    """Do what the guide of the last release said."""
     hosts = operator.hosts
-    archive = subprocess.run(["git", "archive", RELEASES[operator.release]], cwd=ROOT, capture_output=True, check=False)
+    archive = subprocess.run(["git", "archive", LAST_RELEASE], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip("needs a clone with the commit of the release")
     release.mkdir()
@@ -86,35 +85,14 @@ def deploy_the_release(operator, release):
     page = release / "docs/how-to" / HOSTS
     options = f" --machine {operator.machine}" + (f" --protocol bft{FOURTH_HOST}" if operator.protocol == "bft" else "")
     hosts.operate(f"PYTHONPATH={release} " + command(page, f"ridethrough cluster deploy {CLUSTER}") + options)
-    if operator.release == "0.4.0":
-        install_by_hand(operator, page)
-    else:
-        hosts.side_by_side(hosts.operate, [operator.install(number, page) for number in operator.numbers])
-        hosts.operate(command(page, f"rm -r {CLUSTER}"))
-
-
-def install_by_hand(operator, page):
-    """Install the nodes as release 0.4.0 did, and mend their unit as today's guide says."""
-    hosts = operator.hosts
-    on_host = ["cp -r /var/lib", "/opt/ridethrough/venv/bin/pip", *["cd /opt"] * (operator.machine == "ranking"), "cp /var/lib"]
-    for number in operator.numbers:
-        hosts.on_host(number, f"ln -s python{NEW_PYTHON} /usr/local/bin/python3")  # that guide needs the operator's version
-        hosts.operate(f"cd {CLUSTER}\n" + operator.for_host(number, command(page, "scp -r nodes/n1")))
-    hosts.side_by_side(lambda number: hosts.on_host(number, "\n".join(command(page, one) for one in on_host)), operator.numbers)
+    hosts.side_by_side(hosts.operate, [operator.install(number, page) for number in operator.numbers])
     hosts.operate(command(page, f"rm -r {CLUSTER}"))
-    wait_until(lambda: "status=31/SYS" in hosts.on_host(1, "journalctl -u ridethrough"), "systemd kills the node", 300)
-    for number in operator.numbers:
-        hosts.on_host(number, command(UPGRADE, "sed -i") + "\n" + command(UPGRADE, "systemctl daemon-reload"))
 
 
 def upgrade(operator, application):
     hosts = operator.hosts
-    if operator.release == "0.5.0":
-        # Behind the linked /opt, that installer has removed the packages of its own node. So the upgrade begins there.
-        hosts.on_host(3, "test ! -e /opt/ridethrough/venv/bin/python")
-        operator.numbers = [3, 1, 2]
     application.wait_for_writes()
-    assert {status["version"] for status in operator.statuses().values()} == {operator.release}
+    assert {status["version"] for status in operator.statuses().values()} == {"0.8.0"}
     # Some editors replace the file, which then belongs to root.
     edited = "/var/lib/ridethrough/config.toml"
     hosts.on_host(1, f"echo '# edited on the host' >> {edited}\nchown root {edited}\nchmod 600 {edited}")

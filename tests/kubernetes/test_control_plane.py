@@ -186,7 +186,7 @@ def test_bft_follows_its_readme_in_a_restricted_namespace_and_keeps_its_quorum(k
     cluster.start_after_a_blackout()
 
 
-def test_a_cluster_of_release_0_4_0_is_mended_and_upgraded_while_a_pod_is_down(kubernetes: Kubernetes, tmp_path: Path) -> None:
+def test_a_cluster_of_release_0_4_0_is_mended_and_upgraded_with_all_pods_stopped(kubernetes: Kubernetes, tmp_path: Path) -> None:
     parts = ["consensus", "node", "ridethrough", "scripts", "sim"]
     archive = subprocess.run(["git", "archive", "--prefix=released/", RELEASE_0_4_0, *parts], cwd=ROOT, capture_output=True)
     if archive.returncode:
@@ -197,20 +197,16 @@ def test_a_cluster_of_release_0_4_0_is_mended_and_upgraded_while_a_pod_is_down(k
     cluster = Cluster(kubernetes, kubernetes.operator / "clusters" / "pods")
     kubernetes.run(cluster.readme("docker build"))
     kubernetes.run(cluster.readme("first-start.json"))
-    cluster.write()
+    kubernetes.wait(lambda: len(kubernetes.ready()) == 3, "all pods are ready")
 
     kubernetes.run(block_of(UPGRADE, "clusters/pods --update"))
     assert "mend the StatefulSet" in kubernetes.finish(kubernetes.begin("sh restart-pods.sh", cluster.folder), code=1)
     [(old, new)] = re.findall(r"Replace the line `(.*?)` by `(.*?)`", UPGRADE.read_text(encoding="utf-8"))
     cluster.edit(old, new)
     cluster.edit(OLD_IMAGE, NEW_IMAGE)
-    kubernetes.cut_power(FIRST)
-    roll_out = f"cd clusters/pods\n{block_of(UPGRADE, 'restart-pods.sh')}"
-    command = cluster.begin_until_it_waits(roll_out, f"waiting to stop {SECOND}")
-    kubernetes.run("kubectl rollout restart statefulset/ridethrough && sleep 3")  # an old habit does no harm
-    assert cluster.stopped == []
-    kubernetes.dark.clear()
-    kubernetes.finish(command)
+    kubernetes.after_stop = lambda pod: None  # no write can succeed meanwhile
+    kubernetes.run(f"cd clusters/pods\n{block_of(UPGRADE, 'kubectl delete pod')}")
+    kubernetes.wait(lambda: len(kubernetes.ready()) == 3, "all pods are back")
     assert cluster.images() == {NEW_IMAGE}
     cluster.write()
 

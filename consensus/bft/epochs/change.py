@@ -6,8 +6,8 @@ The member's operator gives it the roster. The member then calls the roll of tha
 - those who answer in this way are a quorum of the next committee, and
 - a quorum of the present committee answers too, and has had the same snapshot in a `dry_run`.
 
-A member that is silent, has forgotten what it signed, or runs a release that knows no roll call, does not count. So the epoch
-ends only if this committee could hand over, and the next one could go on at once.
+A member that is silent, or has forgotten what it signed, does not count. So the epoch ends only if this committee could hand
+over, and the next one could go on at once.
 
 A consent expires after some blocks, and the member renews it as long as all this holds. So there is one way to give a change
 up: the operator withdraws the request, and waits for these blocks.
@@ -205,7 +205,7 @@ class Change:
         request.wrong_keys.discard(sender)
         request.answers[sender] = (now, message.applied)
         if request.proof is not None:
-            request.proof.note(sender, None if message.dry_runs is None else decode_results(message.dry_runs))
+            request.proof.note(sender, decode_results(message.dry_runs))
 
     def _max_lag(self) -> int:
         waits = self._ledger.waits

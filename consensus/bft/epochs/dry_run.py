@@ -111,46 +111,44 @@ class Proof:
         """The members that have had no dry run at this height or later are asked for one."""
         self._quorum = quorum
         self._since = since
-        self._results: dict[NodeId, Sequence[DryRunResult] | None] = {}
+        self._results: dict[NodeId, Sequence[DryRunResult]] = {}
         self._pause = FIRST_PAUSE_US
         self._retry_at = NEVER
 
-    def note(self, member: NodeId, results: Sequence[DryRunResult] | None) -> None:
-        """Note a member's answer to the roll call. None: it runs release 0.7.0, which has no dry runs."""
+    def note(self, member: NodeId, results: Sequence[DryRunResult]) -> None:
+        """Note a member's answer to the roll call."""
         self._results[member] = results
 
     def judge(self, present: Collection[NodeId], committed_height: int, now: int) -> None:
         """Update the verdict. `present`: the members that have answered lately."""
-        # A member of 0.7.0 is taken to agree. Otherwise a cluster that needs it could not change until it is upgraded.
-        able = [member for member in present if self._results.get(member, ()) is not None]
-        needed = self._quorum - (len(present) - len(able))
-        by_index = self._by_index(able, self._since)
-        self.holds = needed <= max([len(disagreement.largest_group(hashes)) for hashes in by_index.values()], default=0)
+        by_index = self._by_index(present, self._since)
+        agreeing = max([len(disagreement.largest_group(hashes)) for hashes in by_index.values()], default=0)
+        self.holds = agreeing >= self._quorum
         self.disagreement, self.unequal_snapshots_at = "", -1
         if self.holds:
             self._pause, self._retry_at = FIRST_PAUSE_US, NEVER
             return
 
-        complete = [index for index, hashes in by_index.items() if len(hashes) == len(able) >= needed]
+        complete = [index for index, hashes in by_index.items() if len(hashes) == len(present) >= self._quorum]
         if complete:
             sometimes("a dry run shows that the handover would fail")
             index = max(complete)
             self.disagreement = disagreement.explain(index, by_index[index], self._quorum)
             self.unequal_snapshots_at = index if disagreement.has_equal_states(by_index[index]) else -1
 
-        done = {member for hashes in self._by_index(able, self.asks_since).values() for member in hashes}
+        done = {member for hashes in self._by_index(present, self.asks_since).values() for member in hashes}
         if now >= self._retry_at:
             sometimes("a dry run of the handover is repeated")
             # All members must take part. If those with a recent result sat out, they and the others could take turns for ever.
             self.asks_since, self._retry_at = committed_height + 1, NEVER
-        elif self._retry_at == NEVER and len(done) >= needed:
+        elif self._retry_at == NEVER and len(done) >= self._quorum:
             self._retry_at = now + self._pause
             self._pause = min(2 * self._pause, LONGEST_PAUSE_US)
 
-    def _by_index(self, members: Sequence[NodeId], since: int) -> dict[int, dict[NodeId, Hashes]]:
+    def _by_index(self, members: Collection[NodeId], since: int) -> dict[int, dict[NodeId, Hashes]]:
         found: dict[int, dict[NodeId, Hashes]] = {}
         for member in members:
-            for result in self._results.get(member) or ():
+            for result in self._results.get(member, ()):
                 if result.height >= since:
                     found.setdefault(result.index, {})[member] = (result.digest, result.root)
         return found

@@ -58,7 +58,7 @@ class Trials:
 
     def begin(self, lateness: int, round_trips: dict[NodeId, int], now: int, out: Out) -> None:
         """Begin a trial with the peers in `round_trips`. The caller must send them a probe next."""
-        ballast = ProbeReply(NEVER, 0, bytes(self._batch_bytes // FRACTION))  # every release ignores a reply from the future
+        ballast = ProbeReply(NEVER, 0, bytes(self._batch_bytes // FRACTION))  # a member ignores a reply from the future
         out.now += [(peer, ballast) for peer in round_trips]
         self._began_at = now
         self._lateness = lateness

@@ -35,7 +35,7 @@ RESPONSES_A_ROUND: Final = 3
 fetch a batch, or that has entered the round before its leader."""
 ANSWERS_PROBES_US: Final = 600_000_000
 """A peer that has answered a probe is expected to do so again for this long, which is more than any queue takes. After that, it
-may have gone back to an old release."""
+counts as a member that answers none."""
 
 
 class Waits:
@@ -71,7 +71,7 @@ class Waits:
         return max(configured, min(in_proportion, self.timing.longest))
 
     def start(self, peers: Iterable[NodeId], now: int) -> None:
-        """Note that this node begins to send probes. Members of old releases answer none, so it does not wait long for them."""
+        """Note that this node begins to send probes. A faulty member may answer none, so it does not wait long at first."""
         self._echoes = dict.fromkeys(peers, (now, now + self.timing.longest))
 
     def echoed(self, peer: NodeId, sent_at: int, now: int) -> None:

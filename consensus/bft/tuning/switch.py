@@ -2,15 +2,14 @@
 
 One block, the *switch*, is the first to carry the domains. The rounds after it follow the new schedule. A new cluster switches
 in its first block. A running cluster switches in a block with the *consent* of every member: its signature of the domains. Only
-a member that knows the new schedule, and whose committee names these domains, gives it.
+a member whose committee names these domains gives it.
 
 A chain with domains switches once more, to *probation* (`rotation`), again in a block with the consent of every member. Members
-give this consent unasked, so the switch follows as soon as the last of them runs a release that knows it. Older members reject
-the consent as one to other domains, and go on.
+give this consent unasked, so the switch follows as soon as all of them run.
 
 A member that limps on purpose would never consent. So a new cluster has probation in its first block, if its members are set up
 for that (`Timing.probation_from_start`). A member votes only for a first block that agrees with its own setting. Otherwise the
-first leader could choose: it could leave probation out, or lock out members of releases before 0.6.0, which reject such a block.
+first leader could choose: it could leave probation out.
 
 Nothing here is stored. Members repeat their consent until the switch is committed, and from then on every block has the domains.
 """

@@ -41,7 +41,7 @@ ID_BITS: Final = 60
 """The length of a nonce and of the id of a start. Compiled code keeps such a number in a machine word."""
 
 
-@register(15, since=6)
+@register(15)
 @dataclass(slots=True)
 class Confirmed:
     """A reminder to the receiver that it has acknowledged the entry at `index`, of `index_term`. `term` is that of the

@@ -39,10 +39,10 @@ can cost several election timeouts, and each server that is elected makes its ow
 CHOICE_TIMEOUTS: Final = 6
 """A leader tries for this many election timeouts to hand over to a chosen peer. That is enough for a survey and a request."""
 IGNORED_SURVEYS: Final = 2
-"""A peer that has been sent this many surveys, and has never answered one, is taken to run a release that knows none."""
+"""A peer that has been sent this many surveys, and has never answered one, is asked without an answer."""
 
 
-@register(10, added={"pinned": 8})
+@register(10)
 @dataclass(slots=True)
 class TimeoutNow:
     """The leader of `term` asks a follower to take over (thesis 3.10). `last_index` is that of the leader's last log entry. A
@@ -271,8 +271,8 @@ class SuccessorSearch:
             return
 
         for peer in self._due:
-            # A node of a release without surveys never answers one. It is asked all the same, unless the reason is a lack of
-            # domains: if one is dark, a successor could not even answer reads.
+            # Surveys or their answers may be lost although the peer keeps up with the log. It is then asked all the same, unless
+            # the reason is a lack of domains: if one is dark, a successor could not even answer reads.
             ignores_surveys = self._surveys.get(peer, 0) >= IGNORED_SURVEYS and peer not in self._answered
             cannot_say = ignores_surveys and not lacks_domains
             if cannot_say or self._is_able(peer, now):

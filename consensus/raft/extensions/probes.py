@@ -35,7 +35,7 @@ DISTANCE_US: Final = 24 * 3600 * 1_000_000
 """A longer round trip that has lasted for this long counts as distance. The network may have been rebuilt."""
 
 
-@register(16, since=8, added={"distances": 9, "received_bytes": 9, "stamps": 11})
+@register(16, added={"stamps": 11})
 @dataclass(slots=True)
 class Pulse:
     """A probe. It asks another voter for an `Echo`, and tells it what the sender has measured and concluded. Times are in
@@ -65,7 +65,7 @@ class Pulse:
     """What the sender remembers of the others' disks (`consensus.raft.extensions.stamps`)."""
 
 
-@register(17, since=8, added={"sync": 9, "stamp": 11})
+@register(17, added={"stamp": 11})
 @dataclass(slots=True)
 class Echo:
     """The answer to the `Pulse` that was sent at `sent_at`, by the receiver's clock."""

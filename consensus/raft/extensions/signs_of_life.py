@@ -19,7 +19,7 @@ from consensus.raft.progress import REPLICATE, SNAPSHOT, Progress
 from consensus.wire import register
 
 
-@register(18, since=9)
+@register(18)
 @dataclass(slots=True)
 class Alive:
     """A sign of life from a follower of the leader of `term`, whose replies wait for its disk or for the end of a long message.

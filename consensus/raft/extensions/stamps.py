@@ -10,7 +10,7 @@ another disk, does not change that. But a copy lacks the starts and the entries 
 
 Evidence reaches a server before its vote can count: every answer to a pre-vote has the stamps that its sender remembers, and the
 candidate passes all of them on when it requests votes. So a majority elects nobody if one of its members knows that another has
-gone back in time. No server has to wait for that, and one of release 0.8.0 simply remembers nothing.
+gone back in time. No server has to wait for that, and one that speaks the wire of 0.8.0 simply remembers nothing.
 """
 
 from collections.abc import Sequence

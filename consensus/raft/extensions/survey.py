@@ -23,7 +23,7 @@ from consensus.raft.persistent import PersistentState
 from consensus.wire import register
 
 
-@register(12, since=6)
+@register(12)
 @dataclass(slots=True)
 class Ping:
     """Asks for a `Pong`. With `survey`, the sender leads `term`, and the receiver also pings the other voters."""
@@ -32,7 +32,7 @@ class Ping:
     survey: bool
 
 
-@register(13, since=6)
+@register(13)
 @dataclass(slots=True)
 class Pong:
     """The answer to a `Ping` of `term`. `able`: the sender could be elected, and could commit."""
@@ -41,7 +41,7 @@ class Pong:
     able: bool
 
 
-@register(14, since=6)
+@register(14)
 @dataclass(slots=True)
 class CanLead:
     """Tells the leader of `term` that `node` could be elected, and could commit. It is the sender, or has told the sender so."""

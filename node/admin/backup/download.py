@@ -62,12 +62,6 @@ SLOW_BYTES_A_SECOND: Final = 1_000_000
 OFFERS: Final = 5
 """How often a node is asked for a snapshot, if it removes each before it is fetched. It keeps one whose transfer has begun."""
 
-TOO_OLD: Final = "it runs a release before 0.4.0, which cannot send a backup"
-UPGRADE_ADVICE: Final = (
-    "Upgrade one node that is no witness; that does not change the model. Or stop each node in turn and copy its data folder;"
-    " a cluster can be recovered from such copies with --disk NODE=FOLDER"
-)
-
 Dial = Callable[[Member], Awaitable[Frames]]
 
 
@@ -144,8 +138,7 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
         except FAILURES as error:
             reasons[member.id] = str(error) or "the connection broke"
     listed = ". ".join(f"{node}: {reason}" for node, reason in sorted(reasons.items()))
-    advice = f". {UPGRADE_ADVICE}" if TOO_OLD in reasons.values() else ""
-    raise ClusterError(f"there is no backup, because no node could send one. {listed}{advice}", FAILED)
+    raise ClusterError(f"there is no backup, because no node could send one. {listed}", FAILED)
 
 
 @contextlib.asynccontextmanager
@@ -185,8 +178,8 @@ class Source:
         messages = await self._receive()
         hello = messages[0]
         if type(hello) is Hello and hello.version < self._version:
-            if not wire.speaks(hello.version):
-                raise NodeUnusable(TOO_OLD)
+            if hello.version < wire.OLDEST:
+                raise NodeUnusable(wire.too_old_text("it", hello.version))
             return hello.version
         _raise_goodbye(messages)
         return self._version
@@ -194,8 +187,6 @@ class Source:
     async def usable_status(self) -> dict[str, Any]:
         """Return the node's status, unless that shows that the node cannot send a backup."""
         status = await self._status()
-        if "version" not in status:  # that field came with the same release as backups
-            raise NodeUnusable(TOO_OLD)
         if status.get("conflict_index"):
             raise NodeUnusable("it has raised CommittedEntriesLost, and no longer follows the others")
         return status
@@ -255,7 +246,7 @@ class Source:
         return assembly
 
     async def epoch(self) -> int:
-        """Return the epoch in which a BFT node says it is. Releases whose committee cannot change name none."""
+        """Return the epoch in which a BFT node says it is, or the first one if its answer is malformed."""
         facts = (await self._status()).get("facts")
         epoch = facts.get("epoch") if isinstance(facts, dict) else None
         return epoch if type(epoch) is int else EPOCH

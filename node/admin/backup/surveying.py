@@ -38,7 +38,7 @@ BACKUP_FILE: Final = "backup.toml"
 VERSION: Final = 2
 """The format of a backup with handovers, from a BFT cluster whose committee has changed."""
 PLAIN_VERSION: Final = 1
-"""The format of all other backups, which earlier releases can read, too."""
+"""The format of all other backups."""
 _TAKEN: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2} [0-9:]{8} UTC")
 _MAX_NOTE_CHARACTERS: Final = 1000
 

@@ -197,7 +197,6 @@ def create(
 
 def new_settings(settings: Mapping[str, Mapping[str, Any]], machine: str, protocol: str) -> dict[str, Mapping[str, Any]]:
     """Return the settings with the defaults of a new cluster. Raises ClusterError."""
-    # An empty table is left out, because older versions may not know it.
     return {name: table for name, table in with_model(with_hash(settings), machine, protocol).items() if table}
 
 

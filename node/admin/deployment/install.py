@@ -70,7 +70,7 @@ have run for `STEADY_AFTER_CRASH_SECONDS`."""
 PREVIOUS = "previous"
 """The folder in `VERSIONS` with the files of the last node that served, while its successor has not been seen to serve."""
 BY_HAND = "installed-by-hand"
-"""The folder in `VERSIONS` to which a program is moved that was installed with the commands of release 0.4.0."""
+"""The folder in `VERSIONS` to which a program is moved that lies on the host in the layout of 0.4.0, which had no installer."""
 GO_BACK = "go-back.sh"
 SERVED = "config-that-served.toml"
 """The file in `VERSIONS` with the configuration of the last installation that succeeded. The node's own may be edited since."""
@@ -102,7 +102,7 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
     check_host(source)
     VERSIONS.mkdir(parents=True, exist_ok=True)
     lock_out_others()
-    # The commands of earlier releases put the files into HOME, from where systemd moves them at the first start.
+    # In the layout of 0.4.0, the files are put into HOME, from where systemd moves them at the first start.
     home = HOME if is_dir(HOME) and not is_symlink(HOME) else PRIVATE_HOME
     new = read_identity(source / CONFIG)
     old = read_identity(home / CONFIG) if exists(home / CONFIG) else None
@@ -383,7 +383,7 @@ def prepare_program(source: Path) -> Path:
             (unfinished / name).write_bytes(data)
         os.sync()
         unfinished.rename(folder)
-    # Also for a program that is there already, because the installer of release 0.5.0 could remove packages that were in use.
+    # Also for a program that is there already, because a host that 0.5.0 has set up may lack its packages.
     packages, link = prepare_packages(folder / "requirements.txt"), folder / "venv"
     if link.resolve() != packages.resolve():
         link.unlink(missing_ok=True)

@@ -129,7 +129,7 @@ def update(deployment: Deployment) -> list[str]:
     if not text or re.search(r"^[^#\n]*\bOnDelete\b", text, re.M):
         return []
     return [
-        f"{path} is from an earlier release: Kubernetes may stop a pod for an update although another one is down. Before you "
+        f"{path} lacks OnDelete: Kubernetes may stop a pod for an update although another one is down. Before you "
         f"apply it, add `{_ON_DELETE}` to the StatefulSet's spec, and set its memory limit to {memory_limit_gib(deployment)}Gi"
     ]
 
@@ -300,7 +300,7 @@ Certificates expire after two years. `ridethrough cluster certificates renew --f
 
 To upgrade, run `ridethrough cluster deploy --update` of the new release with this folder. Build and push the image as above,
 but with a new tag. Write its name into both lines `image:` of {MANIFESTS}. If that file lacks the word OnDelete,
-it is from an earlier release: mend it first, as docs/how-to/upgrade-a-cluster.md says. Then run:
+mend it first, as docs/how-to/upgrade-a-cluster.md says. Then run:
 
     {kubectl} apply -f {MANIFESTS} && {restart}
 

@@ -127,7 +127,7 @@ class CommitteeFile:
     settings: Tables
     """The tables of config.toml that all nodes share."""
     probation: bool = False
-    """`committee.probation` of every node. Files of releases before 0.6.0 lack the key, and keep their fingerprints."""
+    """`committee.probation` of every node. A stored file may lack the key, and must keep its fingerprint."""
     founders: tuple[PublicMember, ...] = ()
     history: History | None = None
     """Only a later committee has these two."""

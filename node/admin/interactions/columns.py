@@ -23,7 +23,8 @@ NAMES: Final[dict[str, tuple[str, ...]]] = {
     "title": ("title", "name", "itemname", "itemtitle", "producttitle", "movietitle", "booktitle"),
 }  # fmt: skip
 """Role -> names by which its column is recognised, the best first. A rating is no value: a low one means dislike, not few
-interactions. Imports of release 31bbd3b0 are recognised by reading with just these names, so add to `_MORE_NAMES`."""
+interactions. The cluster knows an import by its rows, so a new name here could get a file recorded twice. Add new names to
+`_MORE_NAMES`."""
 _MORE_NAMES: Final[dict[str, tuple[str, ...]]] = {
     "user": (
         "customeruniqueid", "buyerid", "shopperid", "email", "customeremail", "clientid", "distinctid", "userpseudoid",
@@ -41,7 +42,7 @@ _MORE_NAMES: Final[dict[str, tuple[str, ...]]] = {
     ),
     "title": ("lineitemname", "productname"),
 }  # fmt: skip
-"""Role -> names that count if a table has none of `NAMES`. Imports of release 0.4.0 are recognised with these, in this order."""
+"""Role -> names that count if a table has none of `NAMES`, the best first."""
 OF_SOFTWARE: Final = ("clientid", "deviceid", "appid", "adid", "variantid")
 """These name users or items in some tables. In others, they say which program, phone or experiment a row comes from."""
 DOUBTFUL: Final = (*OF_SOFTWARE, "uid", "accountid", "email", "title")
@@ -130,11 +131,9 @@ _LAYOUTS: Final = (
     (("user", "[0-9a-f]{40}"), ("", "[-0-9a-f]{36}|"), ("item", ".+"), ("value", r"\d+")),  # Last.fm 360K
     (("user", r"user_\d+"), ("time", _TIME), ("", ".*"), ("item", ".+"), ("", ".*"), ("", ".*")),  # Last.fm 1K, by artist
     (("user", ".+"), ("item", ".+")),
-)
-"""Tables without a header: the role of each column, and what its cells look like."""
-_MORE_LAYOUTS: Final = (
     (("user", r"\d+"), ("item", r"\d+"), ("", r"\d+"), ("event", "pv|buy|cart|fav"), ("time", _TIME)),  # Taobao
 )
+"""Tables without a header: the role of each column, and what its cells look like."""
 
 Chosen = Mapping[str, str | None]
 """Role -> the name or number of its column, as the user has given it."""
@@ -151,15 +150,15 @@ def _words(name: str) -> str:
     return spaced.casefold().strip()
 
 
-def _names(role: str, earlier: bool = False) -> tuple[str, ...]:
-    return NAMES[role] if earlier else NAMES[role] + _MORE_NAMES.get(role, ())
+def _names(role: str) -> tuple[str, ...]:
+    return NAMES[role] + _MORE_NAMES.get(role, ())
 
 
-def knows_header(chosen: Chosen, cells: Sequence[str], earlier: bool = False) -> bool:
+def knows_header(chosen: Chosen, cells: Sequence[str]) -> bool:
     """Whether these cells name a column for users and one for items."""
     names = {_plain(cell) for cell in cells if len(cell) < 200}
     wanted = {role: _plain(name) for role, name in chosen.items() if name and not name.isdigit()}
-    return all(wanted.get(role) in names or not names.isdisjoint(_names(role, earlier)) for role in ("user", "item"))
+    return all(wanted.get(role) in names or not names.isdisjoint(_names(role)) for role in ("user", "item"))
 
 
 def named(table: Table, names: Sequence[str]) -> list[int]:
@@ -267,15 +266,15 @@ def joined_columns(table: Table, chosen: Chosen) -> dict[str, tuple[int, ...]]:
     return found
 
 
-def find_columns(table: Table, chosen: Chosen, fallback: Chosen | None = None, earlier: bool = False) -> dict[str, int]:
+def find_columns(table: Table, chosen: Chosen, fallback: Chosen | None = None) -> dict[str, int]:
     """Return role -> position of its column, for the roles that have one; of joined columns, the last. `fallback`: the choice for
-    a table without a header whose layout is unknown. `earlier`: find what release 31bbd3b0 found. Raises UnreadableTable."""
-    joined = {} if earlier else joined_columns(table, chosen)
+    a table without a header whose layout is unknown. Raises UnreadableTable."""
+    joined = joined_columns(table, chosen)
     unused = [role for role, name in chosen.items() if name == NONE and NONE not in table.columns]
     given = {role: name for role, name in chosen.items() if name is not None and role not in (*joined, *unused)}
     found = {role: _position(table, name) for role, name in given.items()} | {role: parts[-1] for role, parts in joined.items()}
     if table.has_header is False:
-        layout = _layout(table, earlier) or {role: _position(table, name) for role, name in (fallback or {}).items() if name}
+        layout = _layout(table) or {role: _position(table, name) for role, name in (fallback or {}).items() if name}
         if all(layout.get(role, place) == place for role, place in found.items() if role in ("user", "item")):
             found = {role: place for role, place in layout.items() if place not in found.values()} | found
     else:
@@ -291,9 +290,8 @@ def find_columns(table: Table, chosen: Chosen, fallback: Chosen | None = None, e
                         f"give the number of the right one with --{role}",
                     )
                 found[role] = places[0]
-        if not earlier:
-            _find_by_more_names(table, found, chosen)
-            _find_by_prefix(table, found)
+        _find_by_more_names(table, found, chosen)
+        _find_by_prefix(table, found)
     found = {role: place for role, place in found.items() if role not in unused}
     for role in ("user", "item"):
         if role not in found:
@@ -347,9 +345,8 @@ def _position(table: Table, wanted: str) -> int:
     return alike[0]
 
 
-def _layout(table: Table, earlier: bool) -> dict[str, int]:
-    layouts = _LAYOUTS if earlier else _LAYOUTS + _MORE_LAYOUTS
-    fitting = [layout for layout in layouts if len(layout) == len(table.columns)]
+def _layout(table: Table) -> dict[str, int]:
+    fitting = [layout for layout in _LAYOUTS if len(layout) == len(table.columns)]
     rows = table.sample(range(len(table.columns))) if fitting else []
     for layout in fitting:
         fits = [all(re.fullmatch(cell, str(row[place] or "").strip()) for place, (_, cell) in enumerate(layout)) for row in rows]

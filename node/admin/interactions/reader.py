@@ -71,8 +71,6 @@ class ReadOptions:
     """Whether the model takes negative values."""
     max_users: int = MAX_IDS
     max_items: int = MAX_IDS
-    trusting: bool = False
-    """Use doubtful columns as release 0.4.0 did, so that an import that it began or finished has the same rows."""
     for_prediction: bool = False
     """The order must not give away what comes next. So a column of times is used even if it was only recognised, and rows with
     the same time are shuffled if the file has them in the order of their items."""
@@ -114,11 +112,10 @@ class InteractionFile:
     ) -> None:
         """`stack` closes the file. `fallback`: see `find_columns`."""
         self.reading = reading
-        earlier = reading.form.earlier
-        self.table = open_table(path, reading.form, partial(knows_header, reading.columns, earlier=earlier), stack, watch)
-        self.places = find_columns(self.table, reading.columns, fallback, earlier)
+        self.table = open_table(path, reading.form, partial(knows_header, reading.columns), stack, watch)
+        self.places = find_columns(self.table, reading.columns, fallback)
         """Role -> position, of the columns that were chosen or recognised."""
-        self.joined = {} if earlier else joined_columns(self.table, reading.columns)
+        self.joined = joined_columns(self.table, reading.columns)
         """Role -> positions, if several columns have the role together."""
         self.skipped: dict[str, Reason] = {}
         self._ids: list[Ids] = []
@@ -162,16 +159,15 @@ class InteractionFile:
     def reader_at(self, role: str, place: int) -> Callable[[Any], Any]:
         """Like `reader`, for the column at this position."""
         where, sample = f"{self.table.name}, {self._name(place)}", self._sample(place)
-        earlier = self.reading.form.earlier
         if role in ("user", "item"):
-            self._ids.append(Ids(self._name(place), sample, self.reading.exact_ids, earlier=earlier))
+            self._ids.append(Ids(self._name(place), sample, self.reading.exact_ids))
             return self._ids[-1]
         if role == "time":
             cells = (row[1] for _, row in self.table.rows((self.places["user"], place)) if not isinstance(row, str))
-            return Times(where, sample, self.reading.time_format, lambda: cells, earlier=earlier, notes=self.table.notes)
+            return Times(where, sample, self.reading.time_format, lambda: cells, notes=self.table.notes)
         if role == "title":
             return title_of
-        numbers = Numbers(where, sample, self.table.separator, self.reading.decimal, earlier=earlier)
+        numbers = Numbers(where, sample, self.table.separator, self.reading.decimal)
         if role == "value" and place in self.table.late_columns:
             self.table.notes.append(f"only a part of the table has {self._name(place)}; in rows without it, it counts as 1")
             return lambda cell: 1.0 if cell is None else numbers(cell)
@@ -191,7 +187,7 @@ class InteractionFile:
     def guess_time(self, watch: Watch = lambda share: None, *, is_used: bool) -> None:
         """Give the role `time` to a column such as `click_timestamp`, if its cells confirm that. `is_used`: the rows will be
         sorted by it. Then all cells are checked, because a guess must not make a row invalid, and a note tells the outcome."""
-        judge = Judge(self.table, self.places, self.reading.columns, watch, weights={}, trusting=False)
+        judge = Judge(self.table, self.places, self.reading.columns, watch, weights={})
         try:
             candidates = judge.possible_times()
         except UnreadableTable:  # a column of Parquet may have values that Python lacks, which matters only if it is used
@@ -419,8 +415,6 @@ class Survey:
         self.dislikes = 0
         """Number of negative values."""
         self.warnings: list[str] = []
-        self.has_passed_over = False
-        """Whether a column was not used because it is doubtful."""
         wanted = file.reading
         needed = {
             "user": True,
@@ -436,9 +430,8 @@ class Survey:
             file.places["rating"] = file.places["value"]
         self.roles = [role for role, used in needed.items() if used]
         """The roles whose columns are used."""
-        if not wanted.form.earlier:
-            with step("comparing columns") as watch:
-                self._judge_columns(watch)
+        with step("comparing columns") as watch:
+            self._judge_columns(watch)
         readers = {role: file.reader(role) for role in self.roles}
         self.weigher = self._weigher()
         """None: the file has no event types and no labels."""
@@ -452,7 +445,7 @@ class Survey:
     def _judge_columns(self, watch: Watch) -> None:
         file = self.file
         wanted = file.reading
-        judge = Judge(file.table, file.places, wanted.columns, watch, weights=wanted.weights, trusting=wanted.trusting)
+        judge = Judge(file.table, file.places, wanted.columns, watch, weights=wanted.weights)
         judge.check_ids("user")
         judge.check_ids("item")
         if "title" in file.places and "title" not in self.roles:  # the column was taken for the items at first
@@ -478,7 +471,6 @@ class Survey:
             if "time" in file.places and wanted.for_prediction and "time" not in self.roles:
                 self.roles.append("time")
         self.warnings += judge.warnings
-        self.has_passed_over = judge.has_passed_over
 
     def _judge_time(self, judge: Judge) -> None:
         file = self.file

@@ -117,25 +117,15 @@ class Judge:
     """Completes and checks the recognised columns of a table. All methods raise UnreadableTable."""
 
     def __init__(
-        self,
-        table: Table,
-        places: dict[str, int],
-        chosen: Chosen,
-        watch: Callable[[float], None],
-        *,
-        weights: events.Weights,
-        trusting: bool,
+        self, table: Table, places: dict[str, int], chosen: Chosen, watch: Callable[[float], None], *, weights: events.Weights
     ) -> None:
-        """`places`: role -> position; it is changed where the cells show a better column. `trusting`: see `ReadOptions`."""
+        """`places`: role -> position; it is changed where the cells show a better column."""
         self.warnings: list[str] = []
-        self.has_passed_over = False
-        """Whether a column was not used because it is doubtful."""
         self._table = table
         self._places = places
         self._chosen = chosen
         self._watch = watch
         self._weighed = {events.key_of(name) for name in weights}
-        self._trusting = trusting
 
     def _rows(self, places: Sequence[int]) -> Iterator[Sequence[Any]]:
         for batch in self._batches(places):
@@ -168,7 +158,7 @@ class Judge:
 
     def check_ids(self, role: str) -> None:
         """Compare the column of users or items with its rivals, and with columns such as `shop`."""
-        if self._chosen.get(role) is not None or self._trusting:
+        if self._chosen.get(role) is not None:
             return
         if role == "item":
             self._replace_title()
@@ -207,7 +197,6 @@ class Judge:
         if numbers_rows or pair.both.count > 2 * pair.first.count or pair.only_second > pair.rows * NOISE:
             return
         self._places["item"] = ids[0]
-        self.has_passed_over = True
         if place in columns.named(self._table, ["title"]) and self._chosen.get("title") is None:
             self._places["title"] = place
 
@@ -225,7 +214,6 @@ class Judge:
                 f"name it with --{role}",
             )
         self._places[role] = better
-        self.has_passed_over = True
 
     def _misfit(self, role: str, place: int) -> str | None:
         """Return why a column such as `app_id` cannot have the role, or None."""
@@ -278,7 +266,7 @@ class Judge:
     def pass_over_prices(self, reader: Callable[[int], Callable[[Any], float]]) -> None:
         """Do not use a recognised `value` that has mostly no integers. Among other columns, it may be a price or a text."""
         place = self._places.get("value")
-        if self._trusting or len(self._table.columns) <= 3 or place is None or place not in columns.named(self._table, ["value"]):
+        if len(self._table.columns) <= 3 or place is None or place not in columns.named(self._table, ["value"]):
             return
         number = reader(place)
 
@@ -290,7 +278,6 @@ class Judge:
 
         if (names := self._sample_of([place]).get(place)) and not _mostly(names, is_whole):
             del self._places["value"]
-            self.has_passed_over = True
             advice = f"if it has weights, give {self._flag('value', place)} with --scale"
             self.warnings.append(f"{self._name(place)} has mostly no integers, so it is not used; {advice}")
 
@@ -385,7 +372,7 @@ class Judge:
         weights = {place: set(map(events.event_weight, one.names)) for place, one in values.items()}
         possible = [place for place in named + by_words if len(values[place].names) <= events.MAX_TYPES]
         possible += [at for at in vague if len(values[at].names) <= MAX_STATES and any(map(events.is_action, values[at].names))]
-        found = self._clear(possible, lambda place: self._has_events(place, values[place]))
+        found = [place for place in possible if self._has_events(place, values[place])]
         # An `event` beside an `event_type` may be a number or a text, and a column of likes alone says nothing against a row.
         found = [place for place in found if weights[place] - {None}] or found
         found = [place for place in found if weights[place] - {1}] or found[:1]
@@ -431,7 +418,7 @@ class Judge:
         named = self._free(columns.matching(table, f"{columns.DEED}|{columns.OPINION}"))
         # The `label` of a record or of a button is a text.
         values = self._values([place for place in named if _mostly(self._first_values(place), _is_number)])
-        clear = found = self._clear(list(values), lambda place: self._has_labels(place, values[place]))
+        clear = found = [place for place in values if self._has_labels(place, values[place])]
         if len(found) > 1:
             found = [place for place in found if any(events.label_weight(name) != 1 for name in values[place].names)]
             found = [place for place in found if place in columns.named(table, ("label",))] or found
@@ -472,11 +459,6 @@ class Judge:
     def _is_weighed(self, names: Collection[str]) -> bool:
         """Whether --weights or --ignore names one of these values, which shows that the user means their column."""
         return not self._weighed.isdisjoint(map(events.key_of, names))
-
-    def _clear(self, places: list[int], is_clear: Callable[[int], bool]) -> list[int]:
-        found = [place for place in places if self._trusting or is_clear(place)]
-        self.has_passed_over |= found != places
-        return found
 
     def warn_of_nameless_labels(self) -> None:
         """Warn of columns of zeros and ones in a table without a header."""

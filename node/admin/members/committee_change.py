@@ -76,8 +76,8 @@ class Site(Protocol):
     def unused_name(self, used: Collection[str]) -> str:
         """Return the name of the next new node."""
 
-    def prepare(self, new: Sequence[Joining], upgraded: Collection[str]) -> None:
-        """Make the new nodes that do not exist yet, and let all run. `upgraded`: the members that run 0.7.0 or later."""
+    def prepare(self, new: Sequence[Joining]) -> None:
+        """Make the new nodes that do not exist yet, and let all run."""
 
     def adopt(self) -> None:
         """Make the site's files describe the newest committee of `lineage`."""
@@ -132,12 +132,12 @@ async def _change(
     """Take steps 2 and 3. Returns the `wanted` nodes with their names and domains."""
     present = site.lineage.newest
     staying = [name for name in present.names if name not in leaving]
-    fresh, upgraded = await _plan(site, staying, resumed, wanted)
+    fresh = await _plan(site, staying, resumed, wanted)
     names = [one.node for one in (*resumed, *fresh)]
     site.remember([*(one for one in site.unfinished() if one.node in site.nodes()), *fresh])
     try:
         try:
-            site.prepare([*resumed, *fresh], upgraded)
+            site.prepare([*resumed, *fresh])
         except ClusterError as error:
             raise ChangeRefused(f"the members are unchanged: {error}", error.code) from None
         for one in () if lasting else fresh:
@@ -220,10 +220,8 @@ def outline(present: Roster, names: Sequence[str]) -> Roster:
     return next_roster(present, [RosterMember(name, sha256(name.encode()).digest()) for name in names])
 
 
-async def _plan(
-    site: Site, staying: Sequence[str], resumed: Sequence[Joining], wanted: Sequence[Joining]
-) -> tuple[list[Joining], list[str]]:
-    """Return the `wanted` nodes with names and domains, and the members that are known to run 0.7.0 or later. Writes nothing."""
+async def _plan(site: Site, staying: Sequence[str], resumed: Sequence[Joining], wanted: Sequence[Joining]) -> list[Joining]:
+    """Return the `wanted` nodes with names and domains. Writes nothing."""
     names = [*staying, *(one.node for one in resumed)]
     named = []
     for one in wanted:
@@ -233,11 +231,11 @@ async def _plan(
     if len(liars := [name for name in names if name in site.liars]) > planned.lie:
         raise _refusal(f"{', '.join(liars)} are set to be Byzantine, and the new committee would tolerate {planned.lie}")
 
-    found = await _require_quorums(site, planned)
-    return _with_domains(site, named, planned), [name for name, status in found.items() if statuses.has_epochs(status)]
+    await _require_quorums(site, planned)
+    return _with_domains(site, named, planned)
 
 
-async def _require_quorums(site: Site, planned: Roster) -> statuses.Statuses:
+async def _require_quorums(site: Site, planned: Roster) -> None:
     """Raises ChangeRefused unless a quorum of the present committee works, and one of the `planned` committee would."""
     present, until = site.lineage.newest, trio.current_time() + ANSWER_SECONDS
     async with _connected(site) as client:
@@ -257,7 +255,6 @@ async def _require_quorums(site: Site, planned: Roster) -> statuses.Statuses:
     if will_work < planned.quorum:
         problem = f"only {will_work} members of the new committee would work, and a write needs {planned.quorum}"
         raise _refusal(f"{problem}. {sentences(failed)}")
-    return found
 
 
 def _with_domains(site: Site, new: Sequence[Joining], planned: Roster) -> list[Joining]:
@@ -301,8 +298,6 @@ async def pursue(site: Site, roster: Roster, wait: float, progress: Progress, *,
     present, reported = lineage.newest, ""
     async with _connected(site) as client:
         await _ask(site, client, roster, LASTING_REQUEST_SECONDS if lasting else REQUEST_SECONDS, insist=lasting)
-        if warning := _warning_of_0_7_0(present, await statuses.ask(client, present.names)):
-            progress(warning)
         while True:
             await trio.sleep(_POLL_SECONDS)
             standing = Standing(present, roster, await statuses.ask(client, present.names))
@@ -339,17 +334,6 @@ async def standing_of(site: Site, roster: Roster) -> Standing:
         return Standing(present, roster, await statuses.ask(client, present.names))
 
 
-def _warning_of_0_7_0(present: Roster, found: statuses.Statuses) -> str:
-    working = [name for name in present.names if name not in statuses.failed(present, found)]
-    outdated = [name for name in working if not statuses.has_dry_runs(found[name])]
-    if not outdated or len(working) - len(outdated) >= present.quorum:
-        return ""
-    return (
-        f"warning: the quorum needs a member that runs 0.7.0 ({', '.join(outdated)}), so the members cannot prove beforehand"
-        " that they can finish the change. If their snapshots differ, writes stop for good"
-    )
-
-
 async def _ask(site: Site, client: Client, roster: Roster | None, seconds: int, *, insist: bool) -> list[str]:
     """Send the request to the members that this operator may ask. None withdraws it. Returns those that have accepted. With
     `insist`, it is an error if these are too few to decide."""
@@ -364,7 +348,7 @@ async def _ask(site: Site, client: Client, roster: Roster | None, seconds: int, 
         except BadCommand as error:
             problems[name] = f"refuses: {error}"
         except ClientError:
-            problems[name] = "does not answer (start it), or runs a release before 0.7.0 (upgrade it)"
+            problems[name] = "does not answer (start it)"
 
     async with trio.open_nursery() as nursery:
         for name in members:

@@ -58,23 +58,11 @@ def failed(roster: Roster, statuses: Statuses) -> dict[str, str]:
         status = statuses.get(name)
         if status is None:
             reasons[name] = "does not answer (start it)"
-        elif not has_epochs(status):
-            reasons[name] = "runs a release before 0.7.0 (upgrade it)"
         elif _facts(status).get("rejoining"):
             reasons[name] = "has lost its disk, and has not rejoined yet"
-        elif _facts(status)["epoch"] != roster.epoch:
+        elif _facts(status).get("epoch") != roster.epoch:
             reasons[name] = "has not learned of the last change yet"
     return reasons
-
-
-def has_epochs(status: StatusFields) -> bool:
-    """Return whether a node runs release 0.7.0 or a later one."""
-    return "epoch" in _facts(status)
-
-
-def has_dry_runs(status: StatusFields) -> bool:
-    """Return whether a node runs release 0.8.0 or a later one."""
-    return "snapshots_differ" in _facts(status)
 
 
 def has_state(status: StatusFields, epoch: int, start_index: int) -> bool:
@@ -93,7 +81,7 @@ def committed_height(status: StatusFields, epoch: int) -> int | None:
 def consents_end(status: StatusFields, height: int) -> int:
     """Return the height at which the consents of a member expire that has just withdrawn them at `height`."""
     end = _facts(status).get("consents_end_height")
-    if type(end) is not int:  # 0.7.0 does not say
+    if type(end) is not int:
         return height + MAX_CONSENT_BLOCKS
     return min(end, height + 2 * MAX_CONSENT_BLOCKS)  # a Byzantine member must not make the operator wait for ever
 

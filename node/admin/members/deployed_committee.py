@@ -65,7 +65,7 @@ class DeployedSite:
     def unused_name(self, used: Collection[str]) -> str:
         return self.deployed.unused_name(used)
 
-    def prepare(self, new: Sequence[Joining], upgraded: Collection[str]) -> None:
+    def prepare(self, new: Sequence[Joining]) -> None:
         for one in new:
             if one.node not in self.nodes():
                 address = parse_address(one.address)

@@ -15,7 +15,6 @@ from node.io.config.plugins import is_plugin
 WAIT_SECONDS: Final = 15.0
 """The default time limit. After failed attempts, a leader waits for up to 10 s before it makes the next."""
 _POLL_SECONDS: Final = 0.05
-_RELEASES_WITHOUT: Final = (None, "0.4.0", "0.5.0")
 
 
 async def move(connection: Connection, protocol: str, node: str, wait: float) -> LeaderMoved:
@@ -42,11 +41,6 @@ async def _ask(client: Client, node: str) -> int | None:
     """Ask the leader once. Returns the term if `node` leads already. Raises ClientError."""
     await client.wait_connected(1, leader=True)
     status = await client.status(client.leader or "")
-    # Simulated nodes have neither certificates nor a version.
-    is_older = "certificates" in status and status.get("version") in _RELEASES_WITHOUT
+    await client.move_leadership(node)  # a node that leads already must still learn that it was chosen
     has_arrived = status["node"] == node and status["role"] == "leader"
-    if not is_older:
-        await client.move_leadership(node)  # a node that leads already must still learn that it was chosen
-    elif not has_arrived:
-        raise BadCommand(f"the leader {status['node']} runs a release before 0.6.0; upgrade it, which also ends its leadership")
     return status["term"] if has_arrived else None

@@ -101,7 +101,7 @@ async def _unheard(client: Client) -> str:
         return ""
     return (
         f". {status['node']} does not hear {', '.join(status['silent'])}. A node that runs is refused if its settings differ, or"
-        f" if its release is older than the cluster's model; the log of {status['node']} then says so"
+        f" if its program is too old; the log of {status['node']} then says so"
     )
 
 
@@ -170,7 +170,7 @@ async def _roll_call(client: Client) -> StatusFields:
 
 def _longest_unnoticed_s(status: StatusFields) -> float:
     """Return for how long after its failure a member may be missing from `silent` (`node.replica.tolerance.with_leader`)."""
-    timeout_us = status.get("timeout_us") or SLOW_SILENT_US  # early releases do not say
+    timeout_us = status.get("timeout_us") or SLOW_SILENT_US  # a user's protocol may not say
     allowed_us = timeout_us + SILENT_US
     if status.get("slow"):
         allowed_us = max(allowed_us, SLOW_SILENT_US)

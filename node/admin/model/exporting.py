@@ -100,8 +100,7 @@ class Exporter:
         """Yield the rows of a table. There is always a first page, which may be empty."""
         done = 0
         while True:
-            # Nodes of an earlier release, which only a cluster with model 1 can have, know no details.
-            query = queries.rows(table, self.version, done, details=self._stats["model"] > 1)
+            query = queries.rows(table, self.version, done, details=True)
             # A node that lags behind the last answer might not have these rows yet.
             answer = await _ask(self._client, query, self._index)
             self._index = max(self._index, answer.index)

@@ -93,11 +93,8 @@ def _related(path: Path, note: ImportNote) -> list[ImportNote]:
 
 
 def _append(path: Path, note: ImportNote) -> None:
-    fields = asdict(note)
-    if not note.unlearned:
-        del fields["unlearned"]  # release 0.4.0 skips lines with this key
     with path.open("a", encoding="ascii") as file:
-        file.write("\n" + json.dumps(fields))  # the line end comes first, because the last line may be torn
+        file.write("\n" + json.dumps(asdict(note)))  # the line end comes first, because the last line may be torn
         file.flush()
         os.fsync(file.fileno())
     system.sync_folder(path.parent)

@@ -103,12 +103,7 @@ def rank(
 
     async def ask() -> dict[str, Any]:
         async with connecting as client:
-            try:
-                answer = await client.query(query, wanted, max_age_ms=max_age, patience_ms=patience_ms)
-            except BadQuery as error:
-                if new_items and queries.is_from_older_node(str(error)):
-                    raise BadQuery(queries.NO_RESERVED_PLACES, {}) from None
-                raise
+            answer = await client.query(query, wanted, max_age_ms=max_age, patience_ms=patience_ms)
         found = queries.decode_ranking(answer.result)
         return {
             "user": user,

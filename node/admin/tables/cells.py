@@ -1,7 +1,7 @@
 """Understands the cells of one column as ids, numbers or times.
 
 Each reader is made from a sample of its column, because a cell alone is often ambiguous: `2.0` is a number among numbers, and a
-title among titles. With `earlier`, a reader gives what it gave in release 31bbd3b0 (see `Format.earlier`).
+title among titles.
 """
 
 import json
@@ -16,18 +16,7 @@ from functools import lru_cache
 from itertools import repeat
 from typing import Any, Final
 
-from node.admin.tables.dates import (
-    DAY_FIRST,
-    MONTH_FIRST,
-    ORDERS,
-    SHORT_DATE,
-    DateOrder,
-    ShortDate,
-    all_since_1970_us,
-    compact_us,
-    since_1970_us,
-    split_date,
-)
+from node.admin.tables.dates import ORDERS, DateOrder, ShortDate, all_since_1970_us, compact_us, since_1970_us, split_date
 from node.admin.tables.placeholders import MISSING, is_missing, may_be_missing, may_be_total
 from node.admin.tables.source import UnreadableTable
 from node.ranking.ids import EXPECTED, Id, stored
@@ -59,14 +48,12 @@ class RoundedFloat(float):
 class Ids:
     """Reads ids in the form in which the model stores them."""
 
-    def __init__(self, column: str, sample: Sequence[Any], exact: bool, *, earlier: bool = False) -> None:
+    def __init__(self, column: str, sample: Sequence[Any], exact: bool) -> None:
         """`exact`: take texts as they are."""
-        self._earlier = earlier
         self._column = column
         self._exact = exact
         texts = [text for cell in sample if cell is not None and (text := str(cell).strip(_BLANKS)) and text not in MISSING]
-        if not earlier:
-            texts = [text.removeprefix("-") for text in texts if not is_missing(text)]
+        texts = [text.removeprefix("-") for text in texts if not is_missing(text)]
         self._numeric = 2 * sum(re.fullmatch(r"\d[\d.,'’\s]*([eE]\+\d+)?", text) is not None for text in texts) >= len(texts)
         self._is_isbn = "isbn" in column.lower()
         self.notes: dict[str, str] = {}
@@ -92,7 +79,7 @@ class Ids:
             cell = cell if self._exact else self._cleaned(cell)
         elif self._fewest_digits <= len(cell) < 7 and "1" <= cell[0] <= "9" and cell.isascii():
             return int(cell)  # the commonest ids, and none that looks damaged
-        if type(cell) is int and cell < 0 and not self._earlier:
+        if type(cell) is int and cell < 0:
             cell = str(cell)  # as it is in CSV; the model's integers begin at 0
         found = stored(cell)
         if found is None:
@@ -128,7 +115,7 @@ class Ids:
     def _examine(self, found: Id) -> None:
         """Refuse a mark for a missing value, and note what looks like one or looks damaged."""
         text = str(found)
-        if type(found) is str and not self._earlier and is_missing(text):
+        if type(found) is str and is_missing(text):
             raise BadCell(f"has a word that stands for a missing value; {EXACT_IDS_ADVICE}")
         digits = text.removeprefix("-")
         if type(found) is str and may_be_total(text):
@@ -181,13 +168,13 @@ class Ids:
             return text
         if _SPREADSHEET_ERROR.fullmatch(text):
             raise BadCell("is an error of a spreadsheet")
-        if (_ROUNDED if self._earlier else _EXPONENT).fullmatch(text):
+        if _EXPONENT.fullmatch(text):
             raise BadCell(f"was rounded by a spreadsheet, so export it again with the column as text; {EXACT_IDS_ADVICE}")
         if protected := _PROTECTED.fullmatch(text):  # keeps a spreadsheet from changing the id
             return protected[1]
         if _DAY_OF_MONTH.fullmatch(text):
             self._note("such as {} look like dates; a spreadsheet may have changed them", text)
-        sign = "-" if text.startswith("-") and not self._earlier else ""
+        sign = "-" if text.startswith("-") else ""
         whole, grouped = _WHOLE.fullmatch(text, len(sign)), _GROUPED.fullmatch(text, len(sign))
         if not self._numeric:
             if whole and not grouped:
@@ -246,11 +233,12 @@ def _shown_mark(text: str) -> str | None:
 class Numbers:
     """Reads numbers with a decimal point or a decimal comma, and with separators of thousands."""
 
-    def __init__(self, where: str, sample: Sequence[Any], separator: str, mark: str | None, *, earlier: bool = False) -> None:
-        """`where`: file and column, for errors. `separator`: that of the file's fields. `mark`: the decimal mark, if known."""
+    def __init__(self, where: str, sample: Sequence[Any], separator: str, mark: str | None, *, may_mix: bool = False) -> None:
+        """`where`: file and column, for errors. `separator`: that of the file's fields. `mark`: the decimal mark, if known.
+        `may_mix`: cells with different decimal marks are no error."""
         texts = [cell.strip(_BLANKS) for cell in sample if isinstance(cell, str)]
         shown = {one for text in texts if (one := _shown_mark(text))}
-        self._earlier = earlier
+        self._may_mix = may_mix
         self._shown: dict[str, str] = {}
         """Decimal mark -> a cell that can only have this one."""
         self._assumed: dict[str, str] = {}
@@ -284,7 +272,7 @@ class Numbers:
             self._assumed.setdefault(marks, text)
         elif shown := _shown_mark(text):
             self._shown.setdefault(shown, text)
-        if not self._said and not self._earlier:
+        if not self._said and not self._may_mix:
             self._check_assumption()
         if "." in marks and _PLAIN.fullmatch(text):
             return text
@@ -339,19 +327,17 @@ class Times:
         form: str | None,
         column: Callable[[], Iterable[Any]],
         *,
-        earlier: bool = False,
         notes: list[str] | None = None,
     ) -> None:
         """`form`: one of `ORDERS`, a pattern of `strptime`, or None. `column` yields all cells; it is called if only they can
         show the order of day, month and year. `notes` gets what was assumed. Raises UnreadableTable."""
         self._where = where
-        self._earlier = earlier
         self._notes = [] if notes is None else notes
         self._noted: set[str] = set()
         self._zoned: set[bool] = set()
         self._order = form if form in ORDERS else None
         self._pattern = None if self._order else form
-        self._numbers = Numbers(where, (), "", None, earlier=True)  # `_number` settles the decimal mark
+        self._numbers = Numbers(where, (), "", None, may_mix=True)  # `_number` settles the decimal mark
         numbers = sorted(number for cell in sample if (number := self._number(cell)) is not None)
         self._numeric = 2 * len(numbers) > sum(cell not in (None, "") for cell in sample)
         middle = abs(numbers[len(numbers) // 2]) if numbers else 0
@@ -364,10 +350,7 @@ class Times:
         """Whether the first cells are points in time."""
         texts = [cell.strip(_BLANKS) for cell in sample if isinstance(cell, str)]
         self._dates = DateOrder(where, (), self._notes)
-        if form is None and earlier:
-            if any(map(SHORT_DATE.fullmatch, texts)):
-                self._order = _first_shown_order(column())
-        elif form is None:
+        if form is None:
             if any(map(split_date, texts)):
                 self._dates = DateOrder(where, (cell.strip(_BLANKS) for cell in column() if isinstance(cell, str)), self._notes)
             if not self._has_points and len(set(stated)) > 1 and all(_YEAR_LAST.fullmatch(f"{one:.0f}") for one in stated):
@@ -378,7 +361,7 @@ class Times:
 
     def __call__(self, cell: Any) -> int:
         """Raises BadCell, and UnreadableTable if a date can be read in two ways."""
-        if self._pattern is None and (self._numeric or not self._earlier):
+        if self._pattern is None:
             if type(cell) is str and cell.isdigit() and cell.isascii():
                 number: float | None = float(cell)
             elif isinstance(cell, str) and _ROUNDED.fullmatch(cell) and len(cell) <= len("1.23457E+09"):
@@ -389,9 +372,9 @@ class Times:
                 number = self._number(cell)
             if type(cell) is RoundedFloat:
                 self._note("such as {} are float32, which has rounded them, so rows that are close in time may be swapped", cell)
-            if number is not None and not self._earlier:
+            if number is not None:
                 return self._of_number(number)
-            if self._earlier or not self._has_points:
+            if not self._has_points:
                 return self._in_common_unit(number)
         try:
             moment = self._moment(cell)
@@ -406,7 +389,7 @@ class Times:
     def all_plain(self, cells: Sequence[Any]) -> Sequence[int] | None:
         """Return the times if all cells have one of the commonest forms, and `__call__` would note nothing about them. Otherwise
         return None. The cells must be of one type."""
-        if self._pattern is not None or self._earlier or not self._has_points:
+        if self._pattern is not None or not self._has_points:
             return None
         if numbers := cells if type(cells[0]) is int else _plain_integers(cells):
             return all_since_1970_us(numbers)
@@ -469,7 +452,7 @@ class Times:
             return datetime.fromisoformat(text)
         except ValueError:
             short = split_date(text)
-        if short is None or (self._earlier and not SHORT_DATE.fullmatch(text)):
+        if short is None:
             return _written(text)
         day, rest = self._day(short[0]), short[1]
         if clock := _CLOCK.fullmatch(rest or "0:00"):
@@ -477,13 +460,7 @@ class Times:
         return _written(f"{day} {rest}")
 
     def _day(self, written: ShortDate) -> date:
-        order = self._order
-        if order is None and self._earlier:
-            order = _first_shown_order([str(written)])
-            if order is None and int(written.first) != int(written.second):
-                raise UnreadableTable(f"{self._where}: does the day or the month come first in '{written}'?")
-            order = order or MONTH_FIRST
-        return written.read(order) if order else self._dates.read(written)
+        return written.read(self._order) if self._order else self._dates.read(written)
 
 
 def _after_1971_us(moments: Sequence[datetime]) -> list[int] | None:
@@ -491,17 +468,6 @@ def _after_1971_us(moments: Sequence[datetime]) -> list[int] | None:
     epoch = _EPOCH if moments[0].tzinfo else _EPOCH.replace(tzinfo=None)
     times = list(map(operator.floordiv, map(operator.sub, moments, repeat(epoch)), repeat(_MICROSECOND)))
     return times if min(times) >= _YEAR_1972_US else None
-
-
-def _first_shown_order(cells: Iterable[Any]) -> str | None:
-    """How release 31bbd3b0 chose the order: by the first date that shows it."""
-    for cell in cells:
-        if isinstance(cell, str) and (found := SHORT_DATE.fullmatch(cell.strip(_BLANKS))):
-            if int(found[3]) > 12:
-                return MONTH_FIRST
-            if int(found[1]) > 12 or found[2] == ".":
-                return DAY_FIRST
-    return None
 
 
 @lru_cache(maxsize=1 << 14)

@@ -14,7 +14,7 @@ from node.admin.tables.batch import Batch
 from node.admin.tables.cells import RoundedFloat
 from node.admin.tables.delimited import read_lines
 from node.admin.tables.source import Source, UnreadableTable
-from node.admin.tables.table import MAX_COLUMNS, SAMPLE, Format, Row, Table
+from node.admin.tables.table import MAX_COLUMNS, SAMPLE, Row, Table
 
 BATCH: Final = 4096
 """Number of rows of a Parquet file that are decoded together."""
@@ -59,16 +59,12 @@ class JsonLines(Table):
     has_fixed_columns = False
     malformed = "the line is not a JSON object, or is nested too deeply"
 
-    def __init__(self, source: Source, encoding: str, form: Format, watch: Callable[[float], None]) -> None:
+    def __init__(self, source: Source, encoding: str, watch: Callable[[float], None]) -> None:
         """Reads the whole file, because the last line may be the first with some key."""
         super().__init__(source.name)
         self._source = source
         self._encoding = encoding
-        if form.earlier:
-            sample = (found for _, found in islice(self._objects(), SAMPLE) if isinstance(found, dict))
-            self._paths: list[FieldPath] = list(dict.fromkeys((key,) for found in sample for key in found))
-        else:
-            self._paths = self._find_paths(watch)
+        self._paths = self._find_paths(watch)
         self.columns = [_name(path) for path in self._paths]
         if not self.columns:
             raise UnreadableTable(f"{self.name}, line 1: {self.malformed}")
@@ -142,7 +138,7 @@ def _collect(fields: dict[str, Any], parent: FieldPath, has_value: dict[FieldPat
 
 
 class Parquet(Table):
-    def __init__(self, source: Source, form: Format) -> None:
+    def __init__(self, source: Source) -> None:
         super().__init__(source.name)
         if find_spec("pyarrow") is None:
             raise UnreadableTable(
@@ -153,7 +149,6 @@ class Parquet(Table):
         from pyarrow import parquet
 
         self._errors: tuple[type[Exception], ...] = (pyarrow.ArrowException, OSError, ValueError, OverflowError, KeyError)
-        self._earlier = form.earlier
         self._read = 0
         try:
             # Without these two options, whole row groups are read ahead, and memory grows with the file.
@@ -167,7 +162,7 @@ class Parquet(Table):
         from pyarrow import types
 
         is_list = types.is_list(kind) or types.is_large_list(kind)
-        if self._earlier or len(path) >= MAX_DEPTH:
+        if len(path) >= MAX_DEPTH:
             yield path
         elif types.is_struct(kind):
             for field in kind:
@@ -248,8 +243,6 @@ class Parquet(Table):
         return values
 
     def _marked(self, numbers: list[Any], exact_below: int) -> list[Any]:
-        if self._earlier:
-            return numbers
         return [RoundedFloat(number) if number and abs(number) >= exact_below else number for number in numbers]
 
 

@@ -33,7 +33,7 @@ def is_in_parts(path: Path, form: Format) -> bool:
     """Whether there is more to read than the content of one file. Raises UnreadableTable."""
     if form.more_files:
         return True
-    if form.earlier or path == STANDARD_INPUT:
+    if path == STANDARD_INPUT:
         return False
     try:
         return is_dir(path) or (is_file(path) and bool(_partitions(path, path.parent)))

@@ -7,7 +7,7 @@ from typing import Final
 MISSING: Final = frozenset(
     {"NULL", "null", "(null)", "\\N", "NA", "N/A", "n/a", "<NA>", "NaN", "nan", "NaT", "None", "nil", "undefined", "-", "?"}
 )
-"""How databases, R, pandas and people write that there is no value. Release 31bbd3b0 knew only these, so none may be added."""
+"""How databases, R, pandas and people write that there is no value."""
 _IN_ANY_CASE: Final = frozenset({
     "null", "none", "n/a", "n.a.", "undefined", "not set", "not_set", "\\\\n", "$null", "[object object]", "ᴺᵁᴸᴸ".lower(),
     "__hive_default_partition__", "system.dbnull", "-nan", "#error!", "#spill!", ".", "--", "---", "–", "—", '""', "''", "{}",

@@ -48,7 +48,7 @@ def _open_file(path: Path, form: Format, knows: KnowsHeader, stack: ExitStack, w
     if form.sheet is not None:
         raise UnreadableTable(f"{source.name}: this is no workbook", "leave out --sheet")
     if source.head.startswith(b"PAR1"):
-        return Parquet(source, form)
+        return Parquet(source)
     encoding = form.encoding or find_encoding(source, watch)
     start = source.head.decode(encoding, "ignore").lstrip("\ufeff \t\r\n")
     if not start and len(source.head) < 4096:
@@ -61,7 +61,7 @@ def _open_file(path: Path, form: Format, knows: KnowsHeader, stack: ExitStack, w
         raise UnreadableTable(f"{source.name}: this is HTML or XML, not a table; perhaps a download has failed")
     table: Table
     if re.match(r"\{\s*[\"}]", start):
-        table = JsonLines(source, encoding, form, watch)
+        table = JsonLines(source, encoding, watch)
     else:
         table = _DelimitedGrid(source, encoding, form, knows)
     if encoding == "cp1252" and form.encoding is None:
@@ -146,7 +146,7 @@ class _Grid(Table):
         """Yield those of the records that are rows of data. A header among them changes `layout`."""
         values, key, header, widths = itemgetter(*layout.places), layout.places[0], layout.header, layout.widths
         first, names = self._first, self._names
-        follows_headers = not self._form.earlier and self._form.header is not False
+        follows_headers = self._form.header is not False
         for number, cells in records:
             if number < first:
                 continue

@@ -34,8 +34,6 @@ class Format:
     """Files and folders whose rows follow those of the first."""
     partitions: tuple[str, ...] = ()
     """Columns that are not in the file, but in the names of its folders."""
-    earlier: bool = False
-    """Read as release 31bbd3b0 did, mistakes included, so that an import that it began or finished has the same rows."""
 
 
 class Table(ABC):

@@ -865,7 +865,7 @@ class BftWrites(Commands):
 
     def _give_up(self, pending: PendingCommand, why: str) -> None:
         problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
-        refused = self._refused_certificate()
+        refused = self._barred_nodes()
         if pending.session is not None:
             self.bundles.itemise(pending.seq)
             self.bundles.settle(pending.seq)

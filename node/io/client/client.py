@@ -67,7 +67,6 @@ from node.io.net.reactor import run_timer
 from node.io.security.credentials import Credentials
 from node.methods.calls import Call
 from node.protocol import (
-    COMMITTEES_SINCE,
     SPEAKS_FOR,
     Answer,
     ChangeCommittee,
@@ -414,10 +413,10 @@ class Client:
     async def change_committee(self, node: str, roster: Roster | None, seconds: int, *, timeout_s: float = 1.0) -> None:
         """Ask a member of a BFT cluster to consent to `roster` as soon as its members are ready, within `seconds`. None withdraws
         the request. Only the certificate of that member's operator may do this. Raises BadCommand if the member refuses, and
-        NodeUnavailable if it does not answer, or runs a release before 0.7.0."""
+        NodeUnavailable if it does not answer."""
         encoded_roster = b"" if roster is None else roster.encode()
         answer: MembersAnswer = await self._request(
-            node, lambda number: ChangeCommittee(number, encoded_roster, seconds), timeout_s, since=COMMITTEES_SINCE
+            node, lambda number: ChangeCommittee(number, encoded_roster, seconds), timeout_s
         )
         if answer.code:
             raise BadCommand(answer.reason)
@@ -433,7 +432,7 @@ class Client:
                 while True:
                     first = known.epoch
                     request = partial(CommitteeRequest, epoch=first, members=[])
-                    answer: Committees = await self._request(node, request, timeout_s, since=COMMITTEES_SINCE)
+                    answer: Committees = await self._request(node, request, timeout_s)
                     for handover in answer.handovers[known.epoch - first :]:  # another node may have been quicker
                         known.extend(handover)
                     if known.epoch == first or known.epoch >= answer.epoch:
@@ -457,11 +456,10 @@ class Client:
         if answer.code:
             raise BadCommand(answer.reason) if answer.code == Code.BAD_COMMAND else NotDone(answer.reason)
 
-    async def _request(self, node: str, message: Callable[[int], Any], timeout_s: float, since: int = 0) -> Any:
-        """Send a request to one node and return the answer. `message` makes the request from its number. `since`: the version of
-        the wire format that the node needs."""
+    async def _request(self, node: str, message: Callable[[int], Any], timeout_s: float) -> Any:
+        """Send a request to one node and return the answer. `message` makes the request from its number."""
         if self._other_thread():
-            return await self.run(lambda _: self._request(node, message, timeout_s, since))
+            return await self.run(lambda _: self._request(node, message, timeout_s))
         self._refuse_in_child()
         link = self._links.by_name.get(node)
         if link is None:
@@ -472,8 +470,6 @@ class Client:
             while link.channel is None:
                 await self._changed.wait()
             channel = link.channel
-            if link.version < since:
-                raise NodeUnavailable(f"{node} runs an older release, which does not know this request; upgrade it")
             request = next(self._numbers)
             event, answer = trio.Event(), list[Any]()
             self._statuses[request] = (channel, event, answer)

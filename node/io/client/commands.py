@@ -281,11 +281,11 @@ class Commands:
             pending.error = OutcomeUnknown("the command was begun before a fork; only the parent process learns its outcome")
             pending.done = True
 
-    def _refused_certificate(self) -> str:
-        """Returns the nodes that are not connected because of a certificate, as the continuation of an error message."""
+    def _barred_nodes(self) -> str:
+        """Returns the nodes that are barred (`Link.is_barred`), with the reasons, as the continuation of an error message."""
         nodes: dict[str, list[str]] = {}
         for link in self._links.all:
-            if link.lacks_trust:
+            if link.is_barred:
                 nodes.setdefault(link.last_error, []).append(link.member.id)
         return "".join([f"; not connected to {', '.join(names)}: {reason}" for reason, names in nodes.items()])
 

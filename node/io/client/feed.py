@@ -21,7 +21,7 @@ from node.io.client.file import Cluster
 from node.io.client.own_writes import MAX_USERS_OF_A_WRITE, OwnWrites
 from node.io.client.query_state import QueryOptions
 from node.io.client.rankings import Ranking, RankRequest, RunningRanking
-from node.io.client.types import BadCommand, BadQuery, Result
+from node.io.client.types import BadCommand, Result
 from node.protocol import Consistency
 from node.ranking import commands, queries, switching
 from node.ranking.batches import batches
@@ -140,8 +140,8 @@ class Feed:
 
     async def configure(self, *, deadline_s: float = 30.0, **changes: int) -> int:
         """Change settings and limits of the model, such as `max_users=5_000_000`. `model=3, rules=3, forgetting=2` switches a
-        cluster of an earlier release, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is
-        wrong, or unless all members are upgraded and running."""
+        cluster with an earlier model, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is
+        wrong, or if a switch finds a member that is not running."""
         deadline_s = arguments.duration(deadline_s, "deadline_s", WrongWriteArgument)
         try:
             command = switching.change_command(await self.stats(), feed_arguments.settings(changes))
@@ -230,12 +230,7 @@ class Feed:
         )
         lists = _lists(candidates=candidates, exclude=exclude, session=session)
         options = QueryOptions(b"", consistency, 0, patience_ms, HEDGE_MS, min_index=min_index)
-        try:
-            return await self._ranking(encode, None if user is None else stored_id(user), version, lists, options, prefer)
-        except BadQuery as error:
-            if new_items and queries.is_from_older_node(str(error)):
-                raise BadQuery(queries.NO_RESERVED_PLACES, {}) from None
-            raise
+        return await self._ranking(encode, None if user is None else stored_id(user), version, lists, options, prefer)
 
     async def similar(
         self,
@@ -334,10 +329,7 @@ class Feed:
         if indexes := [pending.index for pending in settled if pending.succeeded]:
             self._own.timed(trio.current_time() - began)
             note(max(indexes))
-        try:
-            return [pending.outcome() for pending in settled]
-        except BadCommand as error:
-            raise BadCommand(switching.explained(str(error))) from None
+        return [pending.outcome() for pending in settled]
 
 
 def _last_index(results: list[Result]) -> int:

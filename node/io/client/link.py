@@ -90,10 +90,14 @@ class Sender:
             self.flush()
 
 
+class _NodeTooOld(Exception):
+    """The node speaks no version of the wire format that this client speaks."""
+
+
 class Channel:
     """One connection to a node. After a reconnection there is a new `Channel`."""
 
-    __slots__ = ("announced", "end_reason", "lacks_trust", "link", "node", "outbox")
+    __slots__ = ("announced", "end_reason", "is_barred", "link", "node", "outbox")
 
     def __init__(self, link: Link, outbox: Outbox) -> None:
         self.link = link
@@ -101,7 +105,7 @@ class Channel:
         self.outbox = outbox
         self.end_reason = ""
         """Why the connection has ended or is about to end; empty if this is not known."""
-        self.lacks_trust = False
+        self.is_barred = False
         """Whether the node has said in a `Goodbye` that it refuses the client's certificate."""
         self.announced: Leader | None = None
         """What the node has last said about the leader and the members, if the client follows the members."""
@@ -157,7 +161,7 @@ class Link:
         """The highest term that this node has announced, over any connection."""
         self._greeted_at = 0.0
         """When the client sent its last `Hello`."""
-        self._lacks_trust = False
+        self._is_barred = False
         self._is_dismissed = False
         self._failures = 0
         """Number of attempts since the last connection that worked."""
@@ -185,14 +189,10 @@ class Link:
         return self.channel is None or (now - self.heard > 1.6 * ping + jitter and not self.slow)
 
     @property
-    def version(self) -> int:
-        """The version of the wire format that is used with this node."""
-        return self._version
-
-    @property
-    def lacks_trust(self) -> bool:
-        """Whether the node is not connected because one side refuses the other's certificate. `last_error` says why."""
-        return self.channel is None and self._lacks_trust
+    def is_barred(self) -> bool:
+        """Whether the node is not connected for a reason that waiting does not mend: one side refuses the other's certificate, or
+        the node is too old. `last_error` says why."""
+        return self.channel is None and self._is_barred
 
     def note_latency(self, seconds: float) -> None:
         """Add a measured round-trip time to the average."""
@@ -215,7 +215,7 @@ class Link:
             await trio.sleep(self._next_pause_s())
 
     def _dial_failed(self, error: Exception) -> float:
-        self._note("dial_failed", str(error), lacks_trust=isinstance(error, CertificateRefused))
+        self._note("dial_failed", str(error), is_barred=isinstance(error, CertificateRefused))
         self.is_unanswered = isinstance(error, TimeoutError)
         if isinstance(error, OtherNode):
             self._other(Member(error.name, self.member.domain, self.member.address))
@@ -225,9 +225,9 @@ class Link:
         self._failures += 1
         return backoff(self._rng, self._settings.reconnect_min_ms, self._settings.reconnect_max_ms, self._failures - 1)
 
-    def _note(self, kind: str, detail: str, *, lacks_trust: bool = False) -> None:
+    def _note(self, kind: str, detail: str, *, is_barred: bool = False) -> None:
         self.last_error, self.is_unanswered = detail, False
-        self._lacks_trust = lacks_trust
+        self._is_barred = is_barred
         self._events(Event(trio.current_time(), kind, self.member.id, detail))
 
     async def _serve(self, frames: Frames, dial_s: float) -> bool:
@@ -245,6 +245,8 @@ class Link:
                 try:
                     await self._read(channel, frames)
                     channel.end_reason = channel.end_reason or frames.ended or ""
+                except _NodeTooOld as error:
+                    channel.end_reason, channel.is_barred = str(error), True
                 except (FrameError, ProtocolViolation) as error:
                     channel.end_reason = f"sent an invalid message: {error}"
                     valid = False
@@ -257,12 +259,12 @@ class Link:
                 self.channel = None
                 self._down(channel, reason)
             refused_by_tls = isinstance(frames, FrameStream) and frames.lacks_trust
-            self._note("disconnected", reason, lacks_trust=channel.lacks_trust or refused_by_tls)
+            self._note("disconnected", reason, is_barred=channel.is_barred or refused_by_tls)
             await frames.aclose()
         return valid and greeted
 
     async def _read(self, channel: Channel, frames: Frames) -> None:
-        """Handle the node's messages until the connection has ended. Raises FrameError, ProtocolViolation."""
+        """Handle the node's messages until the connection has ended. Raises FrameError, ProtocolViolation, _NodeTooOld."""
         reactor = HOST.get()
         if reactor is not None and isinstance(frames, FrameStream):
             await listen(frames, reactor, lambda messages: self._handle_all(channel, messages), math.inf)
@@ -298,9 +300,11 @@ class Link:
             channel.put(Pong(message.stamp))
         elif kind is Goodbye:
             channel.end_reason = f"closed by the node: {message.reason}"
-            channel.lacks_trust = message.reason.startswith(CERTIFICATE_REFUSED)
+            channel.is_barred = message.reason.startswith(CERTIFICATE_REFUSED)
         elif kind is Hello and self.channel is None:
-            if not wire.speaks(message.version):
+            if message.version < wire.OLDEST:
+                raise _NodeTooOld(wire.too_old_text("the node", message.version))
+            if message.version > wire.VERSION:
                 raise ProtocolViolation(f"the node uses version {message.version} of the wire format, not {wire.VERSION}")
             if message.cluster != self._cluster:
                 raise ProtocolViolation(f"the node belongs to cluster {message.cluster}, not to {self._cluster}")
@@ -345,8 +349,8 @@ class Link:
 
 def outdated_members(links: Sequence[Link]) -> str:
     """Returns the continuation of an error message for a client that reaches no member. It cannot tell an outage from
-    a list whose members have all been replaced. Empty if a node is connected, or a certificate is the cause."""
-    if any(link.channel is not None or link.lacks_trust for link in links):
+    a list whose members have all been replaced. Empty if a node is connected, or one is barred (`Link.is_barred`)."""
+    if any(link.channel is not None or link.is_barred for link in links):
         return ""
     names = ", ".join([link.member.id for link in links])
     return (

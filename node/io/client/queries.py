@@ -290,7 +290,7 @@ class Queries:
         for sent in query.sent.values():
             reasons[sent.channel.node] = f"no answer within {(now - sent.at) * 1000:.0f} ms"
         for link in self._links:
-            if link.lacks_trust:  # this explains a connection that was lost during the query, too
+            if link.is_barred:  # this explains a connection that was lost during the query, too
                 reasons[link.member.id] = f"not connected: {link.last_error}"
             elif link.channel is None:
                 reasons.setdefault(link.member.id, f"not connected: {link.last_error}")

@@ -218,7 +218,7 @@ class RaftWrites(Commands):
 
     def _stop_waiting_for(self, leader: str) -> None:
         """Expect no answer to what this node was sent before its new term. A leader in between may have overwritten those
-        entries. And nodes before 0.9.0 forget who waits when they stop leading."""
+        entries. And nodes of 0.8.0 forget who waits when they stop leading."""
         if self._session_lost_at is not None:
             return  # nothing is sent again in this session, and a refusal may still prove that a command was not applied
         for pending in self._in_flight.values():
@@ -458,7 +458,7 @@ class RaftWrites(Commands):
 
     def _give_up(self, pending: PendingCommand, why: str) -> None:
         problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
-        refused = self._refused_certificate()
+        refused = self._barred_nodes()
         outdated = outdated_members(self._links.all)
         if pending.maybe_applied or pending.awaiting is not None:
             pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{refused}{problem}{outdated}"))

@@ -13,7 +13,6 @@ from typing import Final
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.tunnel import Tunnel
 from node.io.client.types import Settings
-from node.protocol import TUNNELS_SINCE
 
 MARGIN_S: Final = 0.05
 """A route is much slower than another one if its round trip takes twice as long, plus this."""
@@ -166,7 +165,7 @@ class Routes:
         if now >= self._open_at:
             self._open_at = now + self._settings.ping_ms / 1000
             for carrier in self._links.channels():
-                if carrier.node != leader and carrier not in self.tunnels and carrier.link.version >= TUNNELS_SINCE:
+                if carrier.node != leader and carrier not in self.tunnels:
                     self._opened += 1
                     self.tunnels[carrier] = Tunnel(carrier, leader, self._opened, self._settings, self._sender)
         for tunnel in list(self.tunnels.values()):

@@ -18,7 +18,7 @@ from node.io.client.link import Channel
 from node.io.client.types import Event, EventHook, ProtocolViolation, Signing
 from node.io.config import committees
 from node.io.config.config import EPOCH
-from node.protocol import COMMITTEES_SINCE, CommitteeRequest, Committees
+from node.protocol import CommitteeRequest, Committees
 
 
 class Succession:
@@ -53,7 +53,7 @@ class Succession:
 
     def ask(self, channel: Channel) -> None:
         """Ask a node which committees have followed the known one. It then also reports each later change."""
-        if self._signing.verify is None or channel.link.version < COMMITTEES_SINCE:
+        if self._signing.verify is None:
             return
         if self.roster is None:
             channel.put(CommitteeRequest(0, 0, self._configured))

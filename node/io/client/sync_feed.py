@@ -142,8 +142,8 @@ class SyncFeed:
 
     def configure(self, *, deadline_s: float = 30.0, **changes: int) -> int:
         """Change settings and limits of the model, such as `max_users=5_000_000`. `model=3, rules=3, forgetting=2` switches a
-        cluster of an earlier release, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is
-        wrong, or unless all members are upgraded and running."""
+        cluster with an earlier model, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is
+        wrong, or if a switch finds a member that is not running."""
         return _finish(self._feed.configure(deadline_s=deadline_s, **changes))
 
     def freeze(self, *, deadline_s: float = 30.0) -> int:

@@ -4,8 +4,7 @@ or a client that has restarted, does not trust members again that have left.
 
 The folder has one file for each epoch, with its roster and the handover that began it. A file is never changed, so processes that
 share a folder cannot set each other back. A node has all the files, because others may ask it for any handover. A client needs
-only the newest, and no handover. The tools put the first one beside each `client.toml`, because clients of earlier releases would
-refuse a `client.toml` that has the members' keys.
+only the newest, and no handover. The tools put the first one beside each `client.toml`, which does not have the members' keys.
 """
 
 import contextlib

@@ -152,7 +152,7 @@ class CommitteeConfig:
 
 def schedule_keys(leaders: str = BY_DOMAINS, probation: bool = True) -> dict[str, str | bool]:
     """Returns the keys of [committee] that choose the schedule of leaders, by default those of a new cluster. A key is left out
-    if its absence means the same, because older releases refuse keys that they do not know."""
+    if its absence means the same."""
     written: dict[str, str | bool] = {}
     if leaders != BY_NAMES:
         written["leaders"] = leaders
@@ -330,7 +330,7 @@ class NodeConfig:
     def agreed(self, format: int = switching.MODEL_1_FORMAT, tolerated: tuple[int, int] | None = None) -> list[str]:
         """Returns the settings that must be the same on all members, as `key=value`. Limits of the replicated state are included
         only with BFT. With Raft, the leader writes the limits into the log; with BFT, no single node may do so.
-        `format`: see `FORMAT_KEY`. Older releases refuse a peer with any other than their own. `tolerated`: `stop` and
+        `format`: see `FORMAT_KEY`. `tolerated`: `stop` and
         `lie` of the first committee, if this configuration may have later ones."""
         same: dict[str, Any] = {"protocol": self.protocol, "machine": self.machine}
         if self.machine == "ranking":

@@ -123,7 +123,7 @@ class MarkState:
         - `c|r|u NUMBER NAME NEW KEPT`: a name operation will be done now (see `UnsyncedNameOp`).
         - `x`: the latest name operation was not done, for lack of space.
         - `t NUMBER NAME SIZE KEPT DURABLE`: a file will be truncated now (see `Cut`). After a power cut, the
-          file is still at least DURABLE bytes long. Without DURABLE, as release 13f445f9 writes it: SIZE bytes.
+          file is still at least DURABLE bytes long. Without DURABLE, as in the oldest stored marks: SIZE bytes.
         - `s NAME SYNCED DURABLE`: a file was synced (see `Extent`).
         - `d NUMBER`: the folder was synced. This covered all operations up to NUMBER."""
         kind, *words = line.split(" ")

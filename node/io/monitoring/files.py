@@ -41,8 +41,6 @@ _TRACES: Final = {
         f'increase(({_FSYNC}_count - ignoring (le) {_FSYNC}_bucket{{le="{_SLOW_FSYNC_S}"}})[1m:{INTERVAL}]) > 0'
         f" unless max_over_time({PREFIX}_disk_quorum_sync_seconds[1m]) > {_SLOW_FSYNC_S / 2}",
     ),
-    # Nodes before 0.6.0 lack the ratio.
-    "StateGrowsOld": (f"{PREFIX}_server_state_age_seconds > 0.75 unless {PREFIX}_server_state_age_ratio",),
     # A node can repair its state within a second.
     "Diverged": (f"increase({PREFIX}_server_own_divergences_total[1m]) > 0",),
 }  # fmt: skip
@@ -112,8 +110,7 @@ def expression(alarm: Alarm) -> str:
         return f"{_TIMEOUT} and {own} and ignoring ({_REPORTER_LABELS}) {most_agree}"  # the alert's value is the time-out
     if alarm.members:
         each = f"{PREFIX}_{BY_MEMBER[alarm.members][0]}"
-        named = f"max without ({_REPORTER_LABELS}) ({each})" if alarm.blames_members else each
-        return f"{named} or ({own} unless ignoring (member) {each})"  # nodes before 0.6.0 only count the members
+        return f"max without ({_REPORTER_LABELS}) ({each})" if alarm.blames_members else each
     return " or ".join([own, *(f"({trace})" for trace in _TRACES.get(alarm.name, ()))])
 
 

@@ -90,8 +90,6 @@ _FACTS: Final = {
     "snapshots_differ": ("server_snapshots_differ", "1 while this BFT member finds that the members' snapshots differ"),
 }
 """Key of `facts` that has an explanation or None -> its metric, and its help text."""
-_DEFAULT_FRESH_US: Final = 1_000_000
-"""Assumed for nodes before 0.6.0, which do not report `fresh_us`."""
 _BOOLEANS: Final = frozenset(
     {"quarantined", "replay_problem", "storage_stalled", "disk_full", "disk_scarce", "writes_refused_for_space", "on_battery"}
 )
@@ -327,7 +325,7 @@ def _computed(status: Mapping[str, Any]) -> Iterator[_Computed]:
         if key in facts:
             yield name, text, "", {"": float(bool(facts[key]))}
     if status.get("age_us") is not None:
-        ratio = status["age_us"] / (status.get("fresh_us") or _DEFAULT_FRESH_US)
+        ratio = status["age_us"] / status["fresh_us"]
         yield "server_state_age_ratio", "Age of the state divided by fresh_ms; above 1, answers are stale", "", {"": ratio}
     yield _FAILED, "Commands refused instead of being proposed", "reason", _by_name(status.get("commands_refused"))
     if status.get("last_index") is not None and status.get("applied_index") is not None:

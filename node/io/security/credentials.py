@@ -349,7 +349,7 @@ class Credentials:
 
 
 def revoked_text(who: str) -> str:
-    """Returns what the owner of a revoked certificate is told. The words are part of the wire format: nodes of every release
+    """Returns what the owner of a revoked certificate is told. The words are part of the wire format: nodes
     compare a `Goodbye` with them (`node.io.server.watches`)."""
     return f"{CERTIFICATE_REFUSED} of {who} is revoked; `ridethrough cluster certificates renew {who}` issues a new one"
 

@@ -34,8 +34,9 @@ from node.io.security.credentials import Credentials, valid_from
 from node.io.security.names import is_name
 from node.io.security.tls import HANDSHAKE_TIMEOUT_S, close_after_reading
 from node.io.server.http_thread import MAX_CALLERS
-from node.io.server.peers import STILL_READING, STILL_READING_SINCE
+from node.io.server.peers import STILL_READING
 from node.protocol import (
+    CERTIFICATE_REFUSED,
     SPEAKS_FOR,
     ChangeCommittee,
     ChangeMembers,
@@ -112,7 +113,6 @@ class PeerConnection:
 
     frames: FrameStream
     outbox: Outbox
-    version: int
     silence_s: float
     scope: trio.CancelScope
 
@@ -258,7 +258,7 @@ class IncomingConnections:
                 peer = frames.identity.name
                 self._hosts[peer] = host
                 silence_s = round(PEER_SILENCE_S + 2 * (trio.current_time() - began), 1)
-                reason = await self._serve_peer(frames, peer, hello, messages, silence_s)
+                reason = await self._serve_peer(frames, peer, hello.role, messages, silence_s)
             else:
                 owner = _request_owner(frames.identity, hello.role)
                 reason = await self._serve_client(frames, owner, messages)
@@ -294,11 +294,17 @@ class IncomingConnections:
             if not messages:
                 return None
             hello = messages[0]
-            if type(hello) is Hello:
-                answer = Hello(hello.version if wire.speaks(hello.version) else wire.VERSION, self._config.cluster, "node")
+            if type(hello) is not Hello:
+                reason = f"the first message must be Hello, not {type(hello).__name__}"
+            elif hello.version < wire.OLDEST:
+                # No Hello comes before this reason, because such a program stops reading at a version that it does not know.
+                # And the errors of its writes show a reason only if that begins with these words.
+                program = f"{CERTIFICATE_REFUSED} of {frames.identity.owner} is valid, but the program that uses it"
+                reason = wire.too_old_text(program, hello.version)
+            else:
+                answer = Hello(min(hello.version, wire.VERSION), self._config.cluster, "node")
                 await frames.send([wire.encode(answer)])
                 return frames, hello, messages[1:]
-            reason = f"the first message must be Hello, not {type(hello).__name__}"
         except FrameError as error:
             reason = f"bad frame: {error}"
         except trio.BrokenResourceError, trio.ClosedResourceError:
@@ -352,11 +358,10 @@ class IncomingConnections:
 
     # ------------------------------------------------------------------------------------------------- peers
 
-    async def _serve_peer(self, frames: FrameStream, peer: str, hello: Hello, messages: list[Any], silence_s: float) -> str:
-        """Read a peer's messages until the connection ends. Returns why this node must close it, or an empty string. The role in
-        `hello` is what the peer uses the connection for, `peer` (the consensus protocol) or `bulk` (snapshots and tunnels). If
+    async def _serve_peer(self, frames: FrameStream, peer: str, role: str, messages: list[Any], silence_s: float) -> str:
+        """Read a peer's messages until the connection ends. Returns why this node must close it, or an empty string. `role`
+        is what the peer uses the connection for, `peer` (the consensus protocol) or `bulk` (snapshots and tunnels). If
         the peer has an older connection with the same role, that one is closed, because it has probably failed."""
-        role = hello.role
         older = self._peer_connections.get((peer, role))
         if older is not None:
             older.scope.cancel()
@@ -367,7 +372,7 @@ class IncomingConnections:
         frames.receiving = lambda: self._still_reading(peer, frames.read_at)
         outbox = Outbox(frames, PONGS_BYTES, flush_soon=self._reactor.flush_soon)
         with trio.CancelScope() as scope:
-            connection = self._peer_connections[peer, role] = PeerConnection(frames, outbox, hello.version, silence_s, scope)
+            connection = self._peer_connections[peer, role] = PeerConnection(frames, outbox, silence_s, scope)
             try:
                 return await self._read_peer(connection, peer, role, messages)
             finally:
@@ -383,7 +388,7 @@ class IncomingConnections:
         must take them for silent."""
         for role in ("peer", "bulk"):
             connection = self._peer_connections.get((peer, role))
-            if connection is not None and connection.version >= STILL_READING_SINCE:
+            if connection is not None:
                 connection.frames.read_at = now
                 connection.outbox.put(wire.encode(Pong(STILL_READING)))
         self._receiving(peer)

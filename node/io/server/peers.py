@@ -53,8 +53,6 @@ QUEUE_BYTES: Final = 64 << 20
 """Limit of the queue of outgoing messages of one connection."""
 STILL_READING: Final = 0
 """A `Pong` with this stamp answers no ping. It says that a long message is still arriving, behind which the pings wait."""
-STILL_READING_SINCE: Final = 9
-"""Nodes with an older version of the wire format would take it for a very long round trip."""
 
 DialPeer = Callable[[Member], Any]
 """Opens a connection to a member. Returns an awaitable `FrameStream`. Raises HandshakeError or OSError."""
@@ -312,6 +310,8 @@ class PeerLink:
                 if kind is Pong:
                     self._on_pong(message)
                 elif kind is Hello:
+                    if message.version < wire.OLDEST:
+                        return wire.too_old_text(self.member.id, message.version)
                     if message.cluster != self._cluster or not wire.speaks(message.version):
                         return f"speaks version {message.version} of cluster {message.cluster}"
                     if message.version != self.version:

@@ -170,6 +170,8 @@ class Node:
             self.replica = recover(config, self.disk)
             self.replica.process_status["version"] = VERSION
             self.replica.process_status["compiled"] = not inspect.getfile(type(self.replica)).endswith(".py")
+            self.replica.process_status["machine"] = config.machine
+            self.replica.process_status["hash"] = config.storage.hash
         except BaseException:
             self.disk.close()
             raise

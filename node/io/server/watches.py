@@ -179,7 +179,7 @@ class RemovalWatch:
             # A peer that lags behind may not know yet that this node has joined.
             knows = status["members_settled"] and status["commit_index"] >= self._core.state.log.membership_index
         except KeyError, TypeError, ValueError, AttributeError:
-            return ""  # the status of an earlier release
+            return ""  # a peer's malformed status must not stop this node
         if not knows or node in names:
             return ""
         return f"this node was removed from the cluster: {peer} has the members {', '.join(names)}. Stop it"
@@ -251,7 +251,7 @@ async def _status_of(
     """Ask a member for its status, as a client would. Returns its answer, or None if there is none."""
     with trio.move_on_after(limit_s), contextlib.suppress(HandshakeError, FrameError, trio.BrokenResourceError):
         async with contextlib.aclosing(await dial(member)) as frames:
-            # The oldest version, because the member may run an earlier release.
+            # Every member speaks the oldest version of the wire format, so there is nothing to negotiate.
             await frames.send([wire.encode(Hello(wire.OLDEST, cluster, "client"))])
             frames.max_frame = MAX_ANSWER_BYTES
             for read in range(MAX_READS):

@@ -7,7 +7,7 @@ array of UTF-8 bytes and one of lengths.
 
 The name of a versioned column begins with the number of the version, as in `0.users`. Version 0 is the live one. The format
 version is the number of the model. With the rules 2 and 3 it is 4 and 5, once `forgetting` has been 1 it is 6, and once it has
-been 2 it is 7. So no earlier release goes on by its own rules.
+been 2 it is 7. So a node that lacks these rules refuses the snapshot.
 
 In format 1, the manifest has the keys `format`, `settings`, `frozen`, `serving`, `versions`, `imports`, `digest` and `arrays`,
 and its settings must equal the machine's. Each later format adds to the one before:

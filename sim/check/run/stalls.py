@@ -149,7 +149,7 @@ class Stalls:
         return ". ".join(filter(None, (self.describe(begin_us, end_us, origin_us), self._users_of_cpu(begin_us, end_us))))
 
     def _users_of_cpu(self, begin_us: int, end_us: int) -> str:
-        """Say who used the CPU in this time. Empty if the samples do not tell, as those of release 0.4.0."""
+        """Say who used the CPU in this time. Empty if the samples do not tell."""
         begin_us = min(begin_us, end_us - MIN_CPU_WINDOW_US)
         spans = [
             (sample.t - previous.t, sample)
@@ -171,8 +171,8 @@ class Stalls:
 
 
 def read_stalls(folder: Path) -> Stalls | None:
-    """Return the stalls of the run in `folder`. None if it has no samples: it ran on virtual time, or with an earlier release.
-    Raises OSError, or HistoryError if the file is damaged."""
+    """Return the stalls of the run in `folder`. None if it has no samples: it ran on virtual time, or its stored folder lacks
+    them. Raises OSError, or HistoryError if the file is damaged."""
     path = folder / STALLS_FILE
     if not is_file(path):
         return None

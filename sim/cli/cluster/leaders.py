@@ -33,7 +33,7 @@ def move_leader(folder: Path, node: str, wait: float) -> results.LeaderMoved:
 def switch_leaders(folder: Path, wait: float) -> leaders.LeadersSwitched:
     """Let the power domains of a running BFT cluster take turns as leaders, as those of new clusters do.
 
-    All nodes must be upgraded and running. They are restarted one after the other. The switch cannot be undone.
+    All nodes must be running. They are restarted one after the other. The switch cannot be undone.
     """
     result = leaders.switch_leaders(LocalCluster(folder), wait, say)
     say("The power domains take turns as leaders.")

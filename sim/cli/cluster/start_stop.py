@@ -75,8 +75,8 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--leaders",
     type=click.Choice([config.BY_DOMAINS, config.BY_NAMES]),
-    help="With bft: whether the power domains take turns as leaders, or the nodes lead in the order of their names. Early "
-    "releases support only `names`.  [default: domains]",
+    help="With bft: whether the power domains take turns as leaders, or the nodes lead in the order of their names."
+    "  [default: domains]",
 )
 @set_option
 @click.option("--base-port", type=int, help="First of the consecutive ports to use.  [default: free ports]")

@@ -31,7 +31,7 @@ from sim.script.local_cluster import LocalCluster
 @common
 def status(links: bool, folder: Path) -> None:
     """Show the power, role and progress of each node, any partitions and alarms, how full the model is, and whether the nodes'
-    states agree.
+    states agree. After an upgrade, it also prints the command for each switch that is due.
 
     For a deployed cluster, give --folder the folder that `deploy` has written, or a client's folder. The exit code is then 1
     if too few nodes answer for writes to work, and 3 if none answers."""
@@ -48,7 +48,7 @@ def status(links: bool, folder: Path) -> None:
         show(status_table(result))
         notes = (
             partitions, unanswered, epochs, uncertified, other_members, tolerance, rejoining, model, evidence, replay_problems,
-            alarms, distance, versions,
+            alarms, distance, versions, switches,
         )  # fmt: skip
         for message in (*(line for note in notes for line in note(result)), _first_end(where)):
             hint(message)
@@ -129,7 +129,7 @@ def tolerance(result: dict[str, Any]) -> list[str]:
     for name, node in result["nodes"].items():
         status = node["status"] or {}
         failed, critical = status.get("failed"), status.get("critical_domains")
-        if failed is None or status.get("spare") is None:  # a Raft follower, or a node of an earlier release
+        if failed is None or status.get("spare") is None:  # a Raft follower, or a node that cannot tell yet
             continue
         parts = [f"{', '.join(failed)} failed" if failed else "no member has failed"]
         for trouble in ("slow", "behind"):
@@ -263,13 +263,22 @@ def other_members(result: dict[str, Any]) -> list[str]:
 
 
 def versions(result: dict[str, Any]) -> list[str]:
-    """Return one line for each release and build that runs, with the names of its nodes."""
+    """Return one line for each version and build that runs, with the names of its nodes."""
     found: dict[str, list[str]] = {}
     for name, node in result["nodes"].items():
         if (status := node["status"]) is not None:
             build = "" if "compiled" not in status else ", compiled" if status["compiled"] else ", interpreted"
-            found.setdefault(f"version {status.get('version', 'before 0.4.0')}{build}", []).append(name)
+            found.setdefault(f"version {status.get('version', 'unknown')}{build}", []).append(name)
     return [f"{text}: {', '.join(names)}" for text, names in found.items()]
+
+
+def switches(result: dict[str, Any]) -> list[str]:
+    """Return one line for each switch that an upgraded cluster still needs, with its command if there is one."""
+    lines = []
+    for switch in result["due_switches"]:
+        run = f". Run `{switch['command']}`" if switch["command"] else ""
+        lines.append(f"switch due: {switch['text']}{run}")
+    return lines
 
 
 def _digest(status: dict[str, Any]) -> str:

@@ -16,7 +16,7 @@ MANY: Final = 0.2
 """The share of the votes from which a command warns."""
 _PATIENCE_S: Final = 5
 _EARLIER_RULES: Final = (
-    "the cluster has the rule against floods of release 0.4.0, which also fades the regulars of a small site, and does not say"
+    "the cluster has rules=1, whose rule against floods also fades the regulars of a small site, and does not say"
     " how many votes it took from this import; `ridethrough model configure rules=3` switches to the new rule"
 )
 

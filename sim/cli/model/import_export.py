@@ -4,10 +4,8 @@ import gc
 import sys
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
-from functools import partial
-from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,8 +16,7 @@ from node.admin import progress
 from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
 from node.admin.interactions.columns import ROLES
-from node.admin.interactions.earlier_imports import earlier_readings, plainer_options, trusting_survey
-from node.admin.interactions.reader import CHUNK, ReadOptions, Rows, Survey, Watch
+from node.admin.interactions.reader import CHUNK, ReadOptions, Rows, Survey
 from node.admin.model import requests
 from node.admin.model.import_notes import ImportNote, Notebook, hash_of
 from node.admin.model.importing import (
@@ -38,7 +35,6 @@ from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
 from node.io.client.client import Client
 from node.io.client.raft_writes import RaftWrites
-from node.io.client.types import ClientError
 from node.io.file_lookup import is_file
 from node.io.net.reactor import run_hosted
 from node.io.terminal import echo
@@ -48,14 +44,13 @@ from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say, wants_json
 from sim.cli.model import expiry, floods
-from sim.cli.model.reading import given_options, name_of, no_room, read, reading_of, reading_options, rereadable, step
+from sim.cli.model.reading import given_options, read, reading_of, reading_options, rereadable
 from sim.local import access
 
 SHOWN_ROWS: Final = 10
 _TICK_S: Final = 0.05
 """How often an import looks for commands to send again. Its commands are in flight all the time, so the usual interval would wake
 the process more often than the answers do. The client of a BFT cluster keeps that interval, because its ticks also pace it."""
-_EARLIER: Final = "an earlier release has begun this import, so its rows are taken as that release understood them"
 _AGAIN: Final = "give --again to record these rows in addition"
 
 
@@ -130,31 +125,27 @@ def _for_model(reading: ReadOptions, cluster: Access | None) -> ReadOptions:
 
 
 class _Import:
-    """Reads a file. If it is refused, that is said only after it is clear that no earlier release has begun to import it."""
+    """Reads a file, and shows or records its rows. Raises UnreadableTable if the file is no table of interactions."""
 
     def __init__(self, file: Path, reading: ReadOptions, skip_invalid: bool, stack: ExitStack) -> None:
-        self._file, self._reading, self._stack = file, reading, stack
-        self._survey: Survey | None = None
-        self._refusal: UnreadableTable | None = None
+        self._file, self._reading, self._skip_invalid = file, reading, skip_invalid
         self._options = given_options()
         self._copy = rereadable(file, stack)
-        try:
-            self._survey = read(file, reading, stack, self._copy)
-        except UnreadableTable as error:
-            self._refusal = error
-            return
-        source = self._survey.file
-        if source.skipped and not skip_invalid:
+        self._survey = read(file, reading, stack, self._copy)
+
+    def _refusal(self) -> UnreadableTable | None:
+        """Return why the rows cannot be imported, or None if they can."""
+        survey, source = self._survey, self._survey.file
+        if source.skipped and not self._skip_invalid:
             cause = f"{source.table.name}: {'; '.join(source.reasons())}. Nothing was imported"
-            self._refusal = UnreadableTable(f"{cause}. With --skip-invalid, the other rows are imported")
-        elif not self._survey.rows.count:
-            self._refusal = UnreadableTable("; ".join([*self._survey.describe(), "there is no row to import"]))
+            return UnreadableTable(f"{cause}. With --skip-invalid, the other rows are imported")
+        if not survey.rows.count:
+            return UnreadableTable("; ".join([*survey.describe(), "there is no row to import"]))
+        return None
 
     def show(self) -> dict[str, Any]:
         """For --dry-run."""
         survey = self._survey
-        if survey is None:
-            raise self._refusal or AssertionError
         facts = self._describe(survey, say)
         first = [
             {"user": user, "item": item, "value": value, "title": survey.titles.get(item)}
@@ -162,8 +153,8 @@ class _Import:
         ]
         for row in first:
             say("  " + ", ".join(f"{role} {cell!r}" for role, cell in row.items() if cell is not None))
-        if self._refusal is not None:
-            raise self._refusal
+        if (refusal := self._refusal()) is not None:
+            raise refusal
         say(f"{len(survey.users):,} users, {len(survey.items):,} items; nothing was imported (--dry-run)")
         usual = ModelSettings()
         for table, count, limit in (("users", len(survey.users), usual.max_users), ("items", len(survey.items), usual.max_items)):
@@ -173,22 +164,17 @@ class _Import:
 
     async def run(self, cluster: Access, again: bool) -> dict[str, Any]:
         """`again`: see --again."""
+        if (refusal := self._refusal()) is not None:
+            for warning in self._survey.warnings:  # they may say why rows are invalid
+                echo(f"warning: {warning}", err=True)
+            raise refusal
+
         began = time.monotonic()
         notes = Notebook(cluster.folder, None if cluster.local else cluster.address.cluster)
-        # A refusal needs no cluster that answers. But a file that is taken must wait for one, or its rows might count twice.
-        if self._refusal is None or await _has_interactions(cluster):
-            async with requests.connected_to_model(cluster) as client:
-                if isinstance(client.writes, RaftWrites):
-                    client.writes.tick_s = _TICK_S
-                if self._survey is None or self._survey.has_passed_over:
-                    await self._keep_trusting_reading(client, notes)
-                if self._survey is not None and self._refusal is None:
-                    return await self._record(client, self._survey, notes, again=again, began=began)
-                if not again and (rows := await self._begun_earlier(client, self._copy, self._reading, self._stack)):
-                    return await self._finish_earlier(client, rows, began)
-        for warning in self._survey.warnings if self._survey else ():  # they may say why rows are invalid
-            echo(f"warning: {warning}", err=True)
-        raise self._refusal or AssertionError
+        async with requests.connected_to_model(cluster) as client:
+            if isinstance(client.writes, RaftWrites):
+                client.writes.tick_s = _TICK_S
+            return await self._record(client, self._survey, notes, again=again, began=began)
 
     async def _record(self, client: Client, survey: Survey, notes: Notebook, *, again: bool, began: float) -> dict[str, Any]:
         files = self._hashed_files(survey)
@@ -196,10 +182,7 @@ class _Import:
         before = await Importer(client, note.source).begin()
         stats = await model_stats(client)
         if not before and not again and stats["recorded"]:
-            if rows := await self._begun_earlier(client, self._copy, self._reading, self._stack):
-                return await self._finish_earlier(client, rows, began)
             await self._check_notes(client, notes, note, files, survey)
-            await self._check_plainer_options(client, survey)
         if before == survey.rows.count:
             note = replace(note, source=await _next_round(client, survey, _related(notes, note), stats, again=again))
         importer = Importer(client, note.source)
@@ -235,27 +218,6 @@ class _Import:
             options=self._options,
         )
 
-    async def _keep_trusting_reading(self, client: Client, notes: Notebook) -> None:
-        """Read the file as release 0.4.0 did, if the cluster has rows of that reading and none of today's."""
-        if self._survey is not None and await Importer(client, self._survey.rows.source).begin():
-            return
-        if not (await model_stats(client))["recorded"]:
-            return
-        reread = partial(trusting_survey, self._copy, self._reading, self._stack, _earlier_step)
-        try:
-            survey = await trio.to_thread.run_sync(reread, abandon_on_cancel=True)
-        except OSError as error:
-            raise no_room(self._file, error) from None
-        if survey is None or not await Importer(client, survey.rows.source).begin():
-            return
-        # Today, an option such as `--label likes` gives the same rows.
-        note = self._note(survey, self._hashed_files(survey))
-        options = {other.options for other in _related(notes, note) if other.source == note.source}
-        if not options or self._options in options:
-            survey.file.table.name = survey.file.table.name.replace(str(self._copy), name_of(self._file))
-            survey.warnings.insert(0, _EARLIER)
-            self._survey, self._refusal = survey, None
-
     def _hashed_files(self, survey: Survey) -> dict[str, str]:
         """Return hash -> name, for the files of the table."""
         table = survey.file.table
@@ -264,18 +226,6 @@ class _Import:
             return {hash_of(file, self._reading.form): name for file, name in files.items() if is_file(file)}
         except OSError as error:
             raise UnreadableTable(f"{error.filename}: {error.strerror}") from None
-
-    async def _begun_earlier(self, client: Client, path: Path, reading: ReadOptions, stack: ExitStack) -> Rows | None:
-        """Return the rows of a file as an earlier release read them with these options, if the cluster has some of them."""
-        readings = earlier_readings(path, reading, stack, _earlier_step)
-        try:
-            # In another thread, so that the client's connections stay served meanwhile.
-            while rows := await trio.to_thread.run_sync(next, readings, None, abandon_on_cancel=True):
-                if await Importer(client, rows.source).begin():
-                    return rows
-        except OSError as error:
-            raise no_room(self._file, error) from None
-        return None
 
     async def _check_notes(
         self, client: Client, notes: Notebook, note: ImportNote, files: dict[str, str], survey: Survey
@@ -306,50 +256,20 @@ class _Import:
         if changed is not None:
             survey.warnings.append(f"the table begins like {changed}, which was imported before; rows that both have count twice")
 
-    async def _check_plainer_options(self, client: Client, survey: Survey) -> None:
-        """Refuse a table that an earlier release imported with other options, or file by file. Those releases left no notes."""
-        table = survey.file.table
-        of_one_file = replace(self._reading, form=replace(self._reading.form, more_files=()))
-        readings = plainer_options(of_one_file)
-        files, how = {self._copy: table.name}, "with fewer options"
-        if isinstance(table, Parts) and table.files != [self._copy]:
-            files, how = {file: str(file) for file in table.files}, "from this file alone"
-            readings.insert(0, of_one_file)
-        for file, reading in product(files, readings):
-            with ExitStack() as stack:
-                rows = await self._begun_earlier(client, file, reading, stack)
-            if rows is not None:
-                recorded = await Importer(client, rows.source).begin()
-                raise UnreadableTable(
-                    f"{files[file]}: {recorded:,} of {rows.count:,} rows were imported before, {how}. "
-                    f"Nothing was imported now. To finish the earlier import, repeat its command. Otherwise {_AGAIN}"
-                )
-
-    async def _finish_earlier(self, client: Client, rows: Rows, began: float) -> dict[str, Any]:
-        echo(f"warning: {_EARLIER}", err=True)
-        users, items = ({row[place] for chunk in rows.chunks() for row in chunk} for place in (0, 1))
-        _announce(f"{name_of(self._file)}: {rows.count:,} rows; {len(users):,} users, {len(items):,} items")
-        importer = Importer(client, rows.source)
-        await importer.begin()
-        facts = {"warnings": [_EARLIER], "types": {}, "users": len(users), "items": len(items)}
-        async with expiry.reported(client):
-            return self._facts(rows) | facts | await _send(importer, rows, began)
-
     def _describe(self, survey: Survey, show: Callable[[str], None]) -> dict[str, Any]:
         for line in survey.describe():
             show(line)
         for warning in survey.warnings:  # also with --json, because programs' logs are read by people
             echo(f"warning: {warning}", err=True)
-        return self._facts(survey.rows)
+        return self._facts(survey)
 
-    def _facts(self, rows: Rows) -> dict[str, Any]:
-        facts: dict[str, Any] = {"file": str(self._file), "source": rows.source, "rows": rows.count}
-        survey = self._survey
-        if survey is None:
-            return facts | {"columns": self._reading.columns, "below_least": 0, "skipped": 0, "reasons": []}
+    def _facts(self, survey: Survey) -> dict[str, Any]:
         file = survey.file
         names = {role: "+".join(file.table.columns[place] for place in file.parts(role)) for role in survey.roles}
-        return facts | {
+        return {
+            "file": str(self._file),
+            "source": survey.rows.source,
+            "rows": survey.rows.count,
             "columns": {role: names.get(role) for role in ROLES},
             "types": survey.weigher.counts() if survey.weigher else {},
             "ignored_columns": survey.ignored,
@@ -361,18 +281,6 @@ class _Import:
             "reasons": file.reasons(),
             "warnings": survey.warnings,
         }
-
-
-async def _has_interactions(cluster: Access) -> bool:
-    """False also if the cluster does not answer soon."""
-    with suppress(ClusterError, ClientError), trio.move_on_after(10):
-        async with requests.connected_to_model(cluster) as client:
-            return bool((await model_stats(client))["recorded"])
-    return False
-
-
-def _earlier_step(what: str) -> AbstractContextManager[Watch]:
-    return step(f"{what} as earlier releases did")
 
 
 def _announce(line: str) -> None:

@@ -44,8 +44,8 @@ def _with_feed[T](folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
 def configure(assignments: tuple[str, ...], folder: Path) -> dict[str, Any]:
     """Show the model's settings and limits, or change some, such as max_users=5000000.
 
-    `model=3 rules=3 forgetting=2` switches a cluster of an earlier release to the model of new clusters. It keeps what was
-    learned, and cannot be undone. All members must be upgraded and running."""
+    `model=3 rules=3 forgetting=2` switches a cluster with an earlier model to that of new clusters. It keeps what was
+    learned, and cannot be undone. All members must be running."""
     changes = parse(assignments)
 
     async def change(feed: Feed) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from sim.foreign.recorded_disk.recording import Cut, Entry, Log
 RUN, BEFORE, LOG, CONFIG = "run.json", "before.img", "disk.log", "config"
 """The files of a recording: the `RecordedRun`, the disk at its beginning, the disk's log, and the node's configuration."""
 OMISSIONS: Final = "omissions.json"
-"""Older recordings lack this file. It is no part of `RUN`, because earlier releases refuse a key there that they do not know."""
+"""Older recordings lack this file."""
 WRITE_BACK: Final = "write-back"
 """A folder within a recording, with a second recording: that of the run during which write-back was provoked."""
 FORMAT: Final = 4

@@ -145,7 +145,7 @@ def stored_kinds(out: Path | None) -> list[str]:
 
 
 def _with_causes(stored: Outcome) -> Outcome:
-    """Release 0.5.0 stored only sentences, all of the form "Not tested: ..., because ...."."""
+    """A folder that 0.5.0 has stored has only sentences, all of the form "Not tested: ..., because ...."."""
     for name, sentence in stored.untested.items():
         stored.untested_causes.setdefault(name, because("quoted", text=sentence.partition(", because ")[2].removesuffix(".")))
     return stored

@@ -560,14 +560,14 @@ def drop_node(cluster: LocalClusterFolder, name: str) -> LocalClusterFolder:
     return load(cluster.folder)
 
 
-def keep_committees(cluster: LocalClusterFolder, lineage: Lineage, upgraded: Iterable[str] = ()) -> LocalClusterFolder:
+def keep_committees(cluster: LocalClusterFolder, lineage: Lineage) -> LocalClusterFolder:
     """Write `lineage` into the folder of a BFT cluster, and make all files describe its newest committee. Returns the changed
-    cluster. `upgraded`: nodes that are known to run a release with epochs; see `_keeps_committees`."""
-    roster, known = lineage.newest, set(upgraded)
+    cluster."""
+    roster = lineage.newest
     committees.save_lineage(cluster.committees, lineage)
     for place in cluster.nodes:
         home = cluster.node_folder(place.id)
-        if _keeps_committees(cluster, place.id) or (place.id in known and is_dir(home)):
+        if is_dir(home):
             committees.save_lineage(home / committees.FOLDER, lineage)
     nodes = tuple(dataclasses.replace(place, follower=place.id not in roster.names) for place in cluster.nodes)
     founders = lineage.roster(config.EPOCH).names
@@ -577,27 +577,15 @@ def keep_committees(cluster: LocalClusterFolder, lineage: Lineage, upgraded: Ite
     return load(cluster.folder)
 
 
-def forget_committees(cluster: LocalClusterFolder) -> LocalClusterFolder:
-    """Undo `keep_committees` if the cluster still has its first committee and no other node, so that releases up to 0.6.0 can use
-    the folder again. Returns the cluster."""
-    if cluster.epoch != config.EPOCH or cluster.seated != cluster.nodes:
-        return cluster
-    write_configs(dataclasses.replace(cluster, epoch=0, founders=()))
-    for place in cluster.nodes:
-        if _keeps_committees(cluster, place.id):
-            remove_folder(cluster.node_folder(place.id) / committees.FOLDER)
-    return load(cluster.folder)
-
-
 def _keeps_committees(cluster: LocalClusterFolder, node: str) -> bool:
-    """Return whether the config.toml of a BFT node may list other nodes than the founders. Releases up to 0.6.0 would refuse such
-    a file. So a node that may run one keeps its first file, and does not get the folder of the committees."""
+    """Return whether a BFT node has the folder of the committees, so that its config.toml may list other nodes than the founders.
+    In a cluster folder that 0.8.0 or earlier has written, a node that was silent during a change lacks it."""
     return is_dir(cluster.node_folder(node) / committees.FOLDER)
 
 
 def upgrade_config(cluster: LocalClusterFolder, node: str) -> None:
-    """Give a BFT node that was silent or not upgraded during a change the addresses of the present members. Call this before the
-    node starts with this release. Raises ClusterError."""
+    """Give a BFT node that lacks them the committees, and the addresses of the present members (see `_keeps_committees`). Call
+    this before the node starts. Raises ClusterError."""
     if not cluster.epoch or _keeps_committees(cluster, node) or not is_dir(cluster.node_folder(node)):
         return
     with exclusive(cluster.folder / "nodes"):

@@ -28,7 +28,6 @@ from sim.local.supervisor.daemon import (
     LOG_FILE,
     SOCKET_FILE,
     STATE_FILE,
-    TAKES_ANY_KIND,
     anchored,
     is_locked,
     last_run,
@@ -213,11 +212,6 @@ class Control:
         (`sim.local.network.relay`) instead. Raises ClusterError."""
         found = self._state().get("namespaces")
         return None if found is None else str(found)
-
-    @property
-    def takes_any_kind(self) -> bool:
-        """Whether the supervisor has the requests that begin and end any kind of fault. Raises ClusterError."""
-        return TAKES_ANY_KIND in self._state()
 
     def ask[**Arguments, Answer](
         self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **kwargs: Arguments.kwargs

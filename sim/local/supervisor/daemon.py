@@ -46,15 +46,12 @@ from sim.local.network.links import Links, LinksError
 from sim.local.network.namespaces import NamespaceLinks
 from sim.local.network.relay import Relay
 from sim.local.process import gone, is_alive
-from sim.local.supervisor.earlier_requests import EarlierRequests
 from sim.local.supervisor.node_processes import Command
 from sim.local.supervisor.supervisor import Supervisor
 from sim.native import INTERPRETED_NODE, node_program
 from sim.system_calls import adopt_orphans
 
 STATE_FILE: Final = "supervisor.json"
-TAKES_ANY_KIND: Final = "takes_any_kind"
-"""A key of the state file. A supervisor without it knows only the requests of `earlier_requests` for faults."""
 LOCK_FILE: Final = "supervisor.lock"
 EVENTS_FILE: Final = "events.jsonl"
 SOCKET_FILE: Final = "control.sock"
@@ -65,7 +62,7 @@ MAX_SOCKET_PATH_BYTES: Final = 100
 MAX_REQUEST_BYTES: Final = 64 * 1024
 """Bytes. A connection that sends a longer request is closed."""
 LOG_FILE: Final = "supervisor.log"
-# Commands of other releases read these two kinds of lines in the log, so their words must stay.
+# Commands read these two kinds of lines in a stored log, so their words must stay.
 _START_LINE: Final = "supervisor {pid} has started"
 _STARTED: Final = re.compile("^" + _START_LINE.format(pid=r"(\d{1,9})") + "\n", re.MULTILINE)
 _REASON: Final = "supervisor ends: "
@@ -149,9 +146,9 @@ class RealDisks:
         """With `on`, make every fsync of the node hang. Without, let them return again."""
         power_loss.hang(marks_folder, on)
 
-    def slow(self, marks_folder: Path, delay_us: int) -> bool:
-        """Make every fsync of the node take this much longer. Returns False if its version cannot do that."""
-        return power_loss.slow(marks_folder, delay_us)
+    def slow(self, marks_folder: Path, delay_us: int) -> None:
+        """Make every fsync of the node take this much longer."""
+        power_loss.slow(marks_folder, delay_us)
 
     def is_held(self, marks_folder: Path) -> bool:
         """Return whether the node is now waiting between a write and its fsync."""
@@ -236,15 +233,13 @@ class ControlServer:
         self._supervisor = supervisor
         self._finished = finished
         names = (
-            "status", "start", "stop", "upgrade", "kill", "begin_on_node", "end_on_node", "pause", "resume", "throttled",
+            "status", "start", "stop", "upgrade", "kill", "begin_on_node", "end_on_node", "throttled",
             "damage", "erase", "declare_lost", "cut", "restore", "battery", "reload", "silence", "unsilence", "down",
         )  # fmt: skip
         of_links = ("begin_on_links", "partition", "heal", "faults")
-        earlier = EarlierRequests(supervisor)
         self._operations: dict[str, Callable[..., Awaitable[object]]] = {
             **{name: getattr(supervisor, name) for name in names},
             **{name: getattr(supervisor.faults, name) for name in of_links},
-            **{name: getattr(earlier, name) for name in earlier.NAMES},
         }
 
     async def serve(self, stream: trio.SocketStream) -> None:
@@ -350,7 +345,7 @@ async def run(
                 if parent is not None:
                     nursery.start_soon(_end_with, parent, finished)
                 state = {"version": 1, "pid": os.getpid(), "control": str(path), "cluster": cluster.cluster}
-                state[TAKES_ANY_KIND] = True
+                state["takes_any_kind"] = True  # without it, the commands of 0.8.0 send other requests for faults
                 if isinstance(links, NamespaceLinks):
                     state["namespaces"] = links.run_id
                 write_text(state_path, json.dumps(state) + "\n")

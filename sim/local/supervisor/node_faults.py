@@ -11,7 +11,6 @@ from typing import Final
 
 import trio
 
-from node.admin.errors import ClusterError
 from sim.faults.fault_keys import FaultKeys
 from sim.faults.throttle import Throttle
 from sim.local.power_loss import Disks
@@ -79,8 +78,7 @@ async def _hang(victim: Victim, keys: FaultKeys) -> NodeFault:
 
 async def _slow_disk(victim: Victim, keys: FaultKeys) -> NodeFault:
     set_delay = partial(victim.disks.slow, victim.marks_folder)
-    if not set_delay(keys.sync_delay_us) and victim.node.ready_at is not None:
-        raise ClusterError(f"node {victim.node.place.id} runs a version whose disk cannot be slowed down; upgrade it first")
+    set_delay(keys.sync_delay_us)
     return NodeFault(end=partial(set_delay, 0), renew=partial(set_delay, keys.sync_delay_us))
 
 

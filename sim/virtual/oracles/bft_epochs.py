@@ -114,14 +114,12 @@ class Consents(Oracle):
         self._answers: dict[tuple[str, bytes, str], tuple[int, int]] = {}
         """(member, digest of a roster, node that has proved its key) -> (when by the member's clock, highest index claimed)."""
         self._dry_runs: dict[tuple[str, bytes], dict[Any, set[str]]] = {}
-        """(member, digest of a roster) -> a result -> the nodes that have reported it. None stands for nodes of 0.7.0."""
+        """(member, digest of a roster) -> a result -> the nodes that have reported it."""
 
     def heard(self, host: Host, sender: str, message: Any) -> None:
         reported = self._dry_runs.setdefault((host.name, message.roster), {})
-        if message.dry_runs is None:
-            reported.setdefault(None, set()).add(sender)
         with suppress(Rejected):
-            for one in decode_results(message.dry_runs or b""):
+            for one in decode_results(message.dry_runs):
                 reported.setdefault((one.index, one.digest, one.root), set()).add(sender)
         roster = self._lineage.requested.get(message.roster)
         member = None if roster is None else roster.member(sender)
@@ -156,8 +154,7 @@ class Consents(Oracle):
 
     def _check_dry_run(self, name: str, digest: bytes, present: Roster) -> None:
         reported = self._dry_runs.get((name, digest), {})
-        taken_on_trust = {name, *reported.get(None, ())}
-        groups = [taken_on_trust, *[taken_on_trust | agreeing for agreeing in reported.values()]]
+        groups = [{name}, *[{name} | agreeing for agreeing in reported.values()]]
         if all(len(group.intersection(present.names)) < present.quorum for group in groups):
             self.violated(f"{name} consents, although no quorum has told it of the same snapshot in a dry run", name)
 

@@ -80,7 +80,7 @@ def real() -> list[Any]:
         ProbeReply(1, 500),
         RollCall(1, WANTED.digest()),
         NewsRequest(1, 0),
-        Presence(WANTED.digest(), 0, bytes(64)),
+        Presence(WANTED.digest(), 0, bytes(64), b""),
         ChangeConsent(1, WANTED.digest(), 9, 9, bytes(64)),
         Handover(1, handover_of("solo", roster_of(1, " ".join(FOUR)), WANTED)),
         CheckpointVote(1, b"", bytes(64)),

@@ -20,7 +20,7 @@ MS, SECOND = 1000, 1_000_000
 class Cluster:
     """Has a node for each letter of `domains`. n1 is elected first, and whoever leads appends 20 entries a second."""
 
-    def __init__(self, domains="ABC", *, far=None, old=None, founders=None, **timing):
+    def __init__(self, domains="ABC", *, far=None, mute=None, founders=None, **timing):
         self.domains = {f"n{number}": domain for number, domain in enumerate(domains, 1)}
         timing = Timing(pulse=150 * MS, settle=SECOND, **timing)
         self.cores = {
@@ -31,11 +31,10 @@ class Cluster:
         self.sync = defaultdict(lambda: MS)
         self.us_a_byte = defaultdict(int)
         self.entry_bytes = 1000
-        self.version = defaultdict(lambda: wire.VERSION)
         self.leaders, self.elected_at = [], []
         self.ever_slow = set()
         self.now = 0
-        self.mute = old
+        self.mute = mute
         """The node that neither sends nor gets pulses and echoes."""
         self._outs, self._free_at, self._events, self._order = defaultdict(Out), defaultdict(int), [], itertools.count()
         for name, core in self.cores.items():
@@ -110,10 +109,7 @@ class Cluster:
     def _send(self, source, dest, message):
         if self.mute in (source, dest) and type(message) in (Pulse, Echo):
             return
-        version = min(self.version[source], self.version[dest])
-        if not wire.is_known(message, version):
-            return
-        body = wire.encode_for(message, version)
+        body = wire.encode(message)
         sent = self._free_at[source, dest] = max(self._free_at[source, dest], self.now) + len(body) * self.us_a_byte[source]
         self._at(sent + 200 + max(self.delay[source], self.delay[dest]), self._call, dest, "receive", source, wire.decode(body))
 
@@ -270,16 +266,6 @@ def test_a_delay_that_lasts_for_a_day_becomes_distance():
     assert link.distance == 60 * MS
 
 
-@pytest.mark.parametrize(("far", "elections"), [(None, 2), ("n1", 1)], ids=["sick", "far"])
-def test_a_leader_whose_pulses_carry_no_distances_is_judged_like_any_other(far, elections):
-    cluster = Cluster(far=far)
-    cluster.version["n1"] = 8
-
-    cluster.run_sick(5, "delay", {"n1": 20 * MS})
-
-    assert len(cluster.leaders) == elections
-
-
 def test_a_leader_that_has_always_been_far_away_is_not_slow():
     cluster = Cluster(far="n1")
 
@@ -398,8 +384,8 @@ def test_with_the_rule_off_a_sick_leader_stays_and_is_reported_until_it_has_reco
     assert (cluster.leaders, while_sick, cluster.slow()) == (["n1"], ["n1"], [])
 
 
-def test_a_leader_of_a_release_without_pulses_is_left_alone():
-    cluster = Cluster(old="n1")
+def test_a_leader_whose_pulses_never_arrive_is_left_alone():
+    cluster = Cluster(mute="n1")
 
     cluster.run(10)
 

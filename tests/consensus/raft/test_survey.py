@@ -111,7 +111,7 @@ def until_asked(solo: Solo, answer: Pong | None) -> int:
     return solo.clock - began
 
 
-def test_a_member_of_a_release_without_surveys_is_asked_all_the_same() -> None:
+def test_a_member_whose_answers_to_surveys_never_arrive_is_asked_all_the_same() -> None:
     solo = Solo()
     solo.lead()
     solo.core.set_priority(0)

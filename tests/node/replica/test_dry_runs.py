@@ -8,7 +8,7 @@ from changing_replicas import ChangingCluster
 
 from consensus import wire
 from consensus.bft.disagreement import DryRunResult
-from consensus.bft.epochs.dry_run import KEPT_RESULTS, decode_results, encode_results
+from consensus.bft.epochs.dry_run import KEPT_RESULTS, Proof, decode_results, encode_results
 from consensus.bft.epochs.transition import HANGS_AFTER_US
 from consensus.bft.messages import CheckpointVote, Presence, RollCall
 from node.io.monitoring.alarms import raised_by
@@ -52,10 +52,6 @@ def watch(cluster: ChangingCluster, kind: type, change=lambda source, message: N
 
     cluster.drops = drops
     return seen
-
-
-def pose_as_0_7_0(cluster: ChangingCluster, *names: str) -> None:
-    watch(cluster, Presence, lambda source, message: source in names and setattr(message, "dry_runs", None))
 
 
 def test_with_one_member_dead_and_another_wrong_nobody_consents_and_writes_go_on(cluster) -> None:
@@ -109,26 +105,6 @@ def test_a_machine_that_cannot_take_a_snapshot_stops_no_node(cluster, monkeypatc
 class BrokenSnapshots:
     def freeze_lazily(self):
         return lambda: [bytes(2 << 20)]  # a chunk may have 1 MiB
-
-
-def test_a_member_of_0_7_0_is_taken_to_agree(cluster) -> None:
-    cluster.stop("n4")
-    pose_as_0_7_0(cluster, "n3")
-    damage(cluster, "n3")
-
-    cluster.request(cluster.roster(2, NAMES), ["n1", "n2"])
-
-    cluster.run_until(lambda: progress(cluster)["consents"] == ["n1", "n2"])
-
-
-def test_a_member_of_0_7_0_does_not_hide_that_the_others_disagree(cluster) -> None:
-    cluster.stop("n4")
-    pose_as_0_7_0(cluster, "n3")
-    damage(cluster, "n2")
-
-    cluster.request(cluster.roster(2, NAMES), ["n1", "n2"])
-
-    cluster.run_until(lambda: progress(cluster)["disagreement"])
 
 
 def test_members_that_have_chosen_different_entries_try_again_together(cluster) -> None:
@@ -196,9 +172,10 @@ def test_a_handover_that_lacks_votes_raises_an_alarm_that_names_the_members_unti
     assert "HandoverHangs" not in alarms(cluster)
 
 
-def test_a_handover_whose_snapshots_differ_says_that_only_a_recovery_helps(cluster) -> None:
+def test_a_handover_whose_snapshots_differ_says_that_only_a_recovery_helps(cluster, monkeypatch) -> None:
     cluster.run(300)
-    pose_as_0_7_0(cluster, *NAMES)
+    # As if the states had come apart just after the dry run.
+    monkeypatch.setattr(Proof, "judge", lambda proof, *_: setattr(proof, "holds", True))
     for name in ("n3", "n4"):
         damage(cluster, name)
     ask_for_the_same_members(cluster)

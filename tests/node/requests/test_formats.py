@@ -1,14 +1,11 @@
 """Tests of how a command of a newer format gets into the log: that of a new cluster, and that of one with older members."""
 
-from dataclasses import replace
-
 import msgpack
 import pytest
 
-from consensus import wire
 from consensus.core import EntryKind, encode_entry
 from node.machine import ApplyFailed
-from node.protocol import Code, SharedSettings, Submit
+from node.protocol import Code, Submit
 from node.ranking import ModelSettings, RankingMachine, commands, queries, switching
 from node.requests.writes import WriteBatcher
 from node.state import blocks
@@ -87,7 +84,7 @@ def test_a_cluster_of_model_2_with_an_older_member_can_change_its_settings_but_n
     assert (leader.stats["model"], leader.stats["settings"]["max_users"], leader.gate.needed()) == (3, 5, 4)
 
 
-def test_a_cluster_with_a_member_of_0_4_0_can_change_its_settings_but_not_its_rules():
+def test_a_cluster_with_a_member_that_lacks_a_format_can_change_its_settings_but_not_its_rules():
     leader = Leader({"n2": 5, "n3": 4}, switching.first_command({"model": 3}))  # as in the files of that release
     leader.writes.propose_first_command()
     assert leader.commit()[0] == NEEDS
@@ -169,7 +166,7 @@ def test_bft_members_vote_only_for_unsigned_groups_that_every_one_of_them_can_ap
 
 
 def test_settings_alone_never_switch_a_cluster():
-    old = switching.model_of({})
+    old = switching.model_of({"model": 1})
     assert switching.change_command(old, {}) == b""
     with pytest.raises(ValueError, match="model=3 switches"):
         switching.change_command(old, {"max_users": 5})
@@ -180,9 +177,3 @@ def test_settings_alone_never_switch_a_cluster():
     )
     with pytest.raises(ValueError, match="no way back"):
         switching.change_command(new, {"model": 1})
-
-
-@pytest.mark.parametrize("lines", [1, 40])
-def test_what_an_older_bft_member_says_about_itself_is_understood_at_any_length(lines):
-    said = SharedSettings(["machine.format=2"] * lines, "127.0.0.1:1 A")
-    assert wire.decode(wire.encode_for(replace(said, newest_format=3), 5), {wire.kind_of(said)}) == said

@@ -14,7 +14,6 @@ from sim.faults.entry import Drawn
 from sim.faults.node_faults import in_order
 from sim.local.drill_world import started
 from sim.local.process import is_stopped
-from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
 from sim.report.story import RunFacts, build_story
 from sim.scenario.tables import ScenarioFault
@@ -228,30 +227,6 @@ def test_faults_of_a_link_slow_down_a_client_that_connects_later(world, plans, w
             await world.heal("0")
 
     world.run(script)
-
-
-@pytest.mark.process
-def test_the_requests_of_earlier_releases_do_the_same_as_those_of_today(real, monkeypatch):
-    of_nodes = [plan for plan in OF_NODES if plan.kind in ("pause", "throttle", "hang", "slow_disk")]
-    of_links = [plan for plan in OF_LINKS if plan.kind in ("partition", "delay", "rate", "loss")]
-    seen = []
-
-    async def script():
-        async with real.watching() as events:
-            for plan in of_nodes:
-                assert await begin(real, plan) <= await real.end_on_node("n1", plan.kind)
-            for plan in of_links:
-                assert await real.begin_on_links("x", TO_NODE, plan.kind, plan, 1) <= await real.heal("x")
-            rows = []
-            while sum(row["event"] == "heal" for row in rows) < len(of_links):
-                rows.append(await events.receive())
-        seen.append([(row["event"], row.get("share"), row.get("delay_us")) for row in rows if row["event"] != "ready"])
-
-    real.run(script)
-    monkeypatch.setattr(Control, "takes_any_kind", False)
-    real.run(script)
-
-    assert seen[0] == seen[1]
 
 
 @pytest.mark.process

@@ -51,7 +51,7 @@ class Members:
     async def status(self, name: str, timeout_s: float) -> dict[str, Any]:
         self._state.height += 1
         facts = {"epoch": self._agreed.epoch, "committed_height": self._state.height, "snapshots_differ": None}
-        return {"facts": {} if name in self._state.outdated else facts, "members_settled": True, "snapshot_index": 99}
+        return {"facts": facts, "members_settled": True, "snapshot_index": 99}
 
     async def change_committee(self, name: str, roster: Roster | None, seconds: int, timeout_s: float) -> None:
         present = self._agreed.newest
@@ -66,8 +66,8 @@ class Members:
 
 @pytest.fixture(autouse=True)
 def nodes(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    """A test may set `outdated`, the nodes that run 0.6.0, and `refuse`, which keeps the members from consenting."""
-    state = SimpleNamespace(outdated=[], refuse=False, height=0)
+    """A test may set `refuse`, which keeps the members from consenting."""
+    state = SimpleNamespace(refuse=False, height=0)
 
     def control(folder: Path) -> SimpleNamespace:
         def ask(*_: object, **__: object) -> SimpleNamespace:
@@ -141,33 +141,30 @@ def test_a_member_whose_whole_folder_is_lost_is_replaced_and_its_certificate_rev
     assert list(read_revoked(cluster.folder / "ca/revoked.txt")[0]) == ["node/n1"]
 
 
-def test_a_node_that_may_run_0_6_0_keeps_its_configuration_until_it_starts_upgraded(cluster: LocalCluster, nodes: Any) -> None:
-    nodes.outdated = ["n4"]
+def test_a_node_that_a_stored_folder_has_left_out_of_a_change_gets_the_members_when_it_starts(cluster: LocalCluster) -> None:
     before = toml_files(cluster.folder / "nodes/n4")
-
     cluster.replace("n1", new_key=True)
+    shutil.rmtree(cluster.folder / "nodes/n4" / committees.FOLDER)
+    for path, content in before.items():
+        path.write_bytes(content)
 
-    assert toml_files(cluster.folder / "nodes/n4") == before
     layout.upgrade_config(layout.load(cluster.folder), "n4")
     assert_files_describe(cluster.folder, ["n2", "n3", "n4", "n5"], epoch=2)
 
 
-def test_a_late_refusal_leaves_the_files_as_they_were_and_its_name_is_not_used_again(cluster: LocalCluster, nodes: Any) -> None:
-    before = toml_files(cluster.folder)
+def test_a_late_refusal_leaves_the_members_as_they_were_and_its_name_is_not_used_again(cluster: LocalCluster, nodes: Any) -> None:
     nodes.refuse = True
 
     with pytest.raises(ChangeRefused):
         cluster.add(wait=0.01)
 
-    assert toml_files(cluster.folder) == before
+    assert_files_describe(cluster.folder, ["n1", "n2", "n3", "n4"], epoch=1)
     assert node_names(cluster.folder) == ["n1", "n2", "n3", "n4"]
     nodes.refuse = False
     assert cluster.add().node == "n6"
 
 
-def test_a_new_node_that_is_given_up_leaves_the_files_as_they_were(cluster: LocalCluster) -> None:
-    before = toml_files(cluster.folder)
-
+def test_a_new_node_that_is_given_up_leaves_the_members_as_they_were(cluster: LocalCluster) -> None:
     def interrupt(line: str) -> None:
         raise KeyboardInterrupt
 
@@ -177,7 +174,7 @@ def test_a_new_node_that_is_given_up_leaves_the_files_as_they_were(cluster: Loca
 
     cluster.remove("n5")
 
-    assert {path: data for path, data in toml_files(cluster.folder).items() if "n5" not in path.parts} == before
+    assert_files_describe(cluster.folder, ["n1", "n2", "n3", "n4"], epoch=1)
 
 
 def test_clients_have_the_keys_of_the_first_committee_before_they_have_ever_run(cluster: LocalCluster) -> None:

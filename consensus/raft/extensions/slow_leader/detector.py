@@ -66,7 +66,7 @@ class Peer:
     def __init__(self) -> None:
         self.link = Link()
         self.probe: Pulse | None = None
-        """Its latest probe. None if it is silent, or runs a release that sends none."""
+        """Its latest probe. None if it is silent, or has sent none yet."""
         self.probes = 0  # how many have arrived
         self.silent_for = 0
         self.debt = 0

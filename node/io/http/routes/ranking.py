@@ -498,7 +498,7 @@ async def submit_command(call: Call, command: bytes, deadline_ms: int, names: tu
         done = await submit(call, command, deadline_ms)
     except HttpError as error:
         if error.code == "bad_command" and switching.is_for_upgraded(str(error)):
-            raise HttpError(409, switching.explained(str(error)), "conflict") from None
+            raise HttpError(409, str(error), "conflict") from None
         raise
     result = commands.decode_result(done.result)
     position = {

@@ -67,7 +67,7 @@ class ScriptedMember:
             return Hello(min(request.version, self.version), COMMITTEE.cluster, "node")
         assert self.is_greeted, "a member closes a connection that begins with a later version than its own"
         if isinstance(request, StatusRequest):
-            return Status(request.request, {"version": "0.4.0"})
+            return Status(request.request, {"version": "0.8.0"})
         high = seal(COMMITTEE, CHAIN.blocks[self.certified], "abc")
         if self.fault == "boasts":
             high = QuorumCertificate(1000, high.block, high.votes)

@@ -63,7 +63,6 @@ class ScriptedNode:
         assert self.is_greeted, "a node closes a connection that begins with a later version than its own"
         if isinstance(request, StatusRequest):
             return Status(request.request, self._status())
-        assert self.fault != "old", "a released node would close the connection"
         if self.fault == "refuses":
             return QueryRefused(0, Code.BAD_QUERY, "only the operator may", None)
         manifest = make_manifest(Identity(CLUSTER, "n1"), request.index, 1, bytes(32), ["n1"], CHUNKS)
@@ -84,7 +83,7 @@ class ScriptedNode:
             status |= {"applied_index": NEW_INDEX, "age_us": elapsed_us - 100_000}
         else:
             status |= {"applied_index": OLD_INDEX, "age_us": elapsed_us + 1}
-        return status if self.fault == "old" else status | {"version": "0.4.0"}
+        return status
 
 
 async def fetch(*nodes: ScriptedNode, percentages: list[int] | None = None) -> Assembly:
@@ -108,7 +107,7 @@ async def test_the_snapshot_covers_a_barrier_that_was_requested_after_the_backup
     assert percentages[-3:] == [0, 50, 100]
 
 
-@pytest.mark.parametrize("version", [wire.VERSION - 1, wire.OLDEST])
+@pytest.mark.parametrize("version", range(wire.OLDEST, wire.VERSION))
 async def test_a_node_with_an_earlier_wire_format_sends_a_backup(autojump_clock: MockClock, version: int) -> None:
     fetched = await fetch(ScriptedNode(version=version))
 
@@ -161,8 +160,7 @@ async def test_the_leader_is_asked_last(autojump_clock: MockClock) -> None:
         ("forgets", "is damaged, or was removed"),
         ("refuses", "only the operator may"),
         ("conflict", "CommittedEntriesLost"),
-        ("old", "a release before 0.4.0.*Upgrade one node"),
-        ("old wire", "a release before 0.4.0.*Upgrade one node"),
+        ("old wire", "Upgrade through 0.8.0, or stop all nodes"),
     ],
 )
 async def test_another_node_is_asked_if_one_fails_and_the_error_has_the_reason(

@@ -22,7 +22,6 @@ from hypothesis import strategies as st
 from pyarrow import parquet
 
 from node.admin.interactions import time_order
-from node.admin.interactions.earlier_imports import earlier_rows
 from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
 from node.admin.tables.cells import MISSING
 from node.admin.tables.readers import Format
@@ -354,17 +353,6 @@ def test_the_hash_changes_with_every_row_and_every_option_that_changes_rows(read
     for option in ({"scale": 2}, {"scale": 4}, {"scale": 2, "least": 3.0}):
         sources.add(read(RATINGS, value="rating", **option)[0].rows.source)
     assert len(sources) == 6
-
-
-def test_an_earlier_releases_reading_has_the_hash_that_it_gave(read, tmp_path):
-    (tmp_path / "f").write_text("\ufeffuser;item;count\n401.0; 7;12.000\nNULL;8;1\n1;;1\n1;2\n5;6;0.5\n")
-    (tmp_path / "clean").write_text(CLEAN)
-    with ExitStack() as stack:
-        assert earlier_rows(tmp_path / "f", ReadOptions(), stack).source == (
-            "rows/3fa5ce419a73ab9f71d5805c6e7877a7bbbd6e1473332cf8955eef75aaa32050"
-        )
-        assert earlier_rows(tmp_path / "clean", ReadOptions(), stack).source == read(CLEAN)[0].rows.source
-        assert earlier_rows(tmp_path / "f", ReadOptions(min_rating=3), stack) is None
 
 
 @pytest.mark.slow

@@ -23,7 +23,6 @@ from node.admin.interactions import events, reader, time_order
 from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
 from node.admin.tables import batch, nested, stretches
 from node.admin.tables.cells import BadCell
-from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table import SAMPLE, Table
 
@@ -250,7 +249,6 @@ def messy_table(rng, folder):
 
     return paths[0] if len(paths) == 1 else folder, ReadOptions(
         columns={"time": sometimes("timestamp", needs="timestamp"), "item": sometimes("shop+item_id", needs="shop")},
-        form=Format(earlier=rng.random() < 0.1),
         min_rating=sometimes(3.5, needs="rating"),
         least=sometimes(2, needs="quantity"),
         weights=sometimes({"refund": -1, "*": 2}, needs="event", otherwise={}),

@@ -29,7 +29,7 @@ def read(tmp_path_factory):
             (folder / name).write_bytes(data.encode() if isinstance(data, str) else data)
         first, *more = (folder / name for name in named)
         columns = {role: options.pop(role, None) for role in ("user", "item", "value", "time")}
-        form = Format(more_files=tuple(more), earlier=options.pop("earlier", False))
+        form = Format(more_files=tuple(more))
         with ExitStack() as stack:
             found = Survey(
                 InteractionFile(first, ReadOptions(columns=columns, form=form, negative=True, **options), stack), stack
@@ -153,7 +153,6 @@ def test_negative_ids_mean_the_same_in_every_format(read):
     rows = [{"user": -7000000000000000001, "item": -5.0}]
     for content in ("user,item\n-7000000000000000001,-5.0\n", as_json(rows), as_parquet(rows)):
         assert read(content)[1] == [("-7000000000000000001", "-5", 1)]
-    assert read(as_json(rows), earlier=True)[1] == []
 
 
 def test_ids_that_float32_has_rounded_are_invalid(read):
@@ -161,19 +160,19 @@ def test_ids_that_float32_has_rounded_are_invalid(read):
     found, rows = read(content)
     assert rows == [(7, 1, 1)]
     assert "float32" in found.file.reasons()[0]
-    assert read(content, earlier=True)[1] == read(content, exact_ids=True)[1] == [(7, 1, 1), (16777216, 1, 1)]
+    assert read(content, exact_ids=True)[1] == [(7, 1, 1), (16777216, 1, 1)]
 
 
 @pytest.mark.parametrize(
     "cell",
     ["(not set)", str(uuid.UUID(int=0)), "0" * 32, "Null", "[deleted]", "unknown", str(-(1 << 63)), "-1.23E+17", "1.23E17"],
 )
-def test_what_stands_for_no_id_is_invalid_but_was_not_in_the_last_release(read, cell):
+def test_what_stands_for_no_id_is_invalid_unless_ids_are_exact(read, cell):
     text = f"user,item\n1,2\n{cell},2\n"
     found, rows = read(text)
     assert rows == [(1, 2, 1)]
     assert "--exact-ids" in found.file.reasons()[0]
-    assert read(text, earlier=True)[1] == read(text, exact_ids=True)[1] == [(1, 2, 1), (cell, 2, 1)]
+    assert read(text, exact_ids=True)[1] == [(1, 2, 1), (cell, 2, 1)]
 
 
 @pytest.mark.parametrize(
@@ -203,7 +202,6 @@ def test_a_value_that_only_later_rows_or_parts_have_is_read(read):
         found, rows = read(table)
         assert rows[-2:] == [(1, 2, 1), (1, 3, -1)]
         assert "counts as 1" in found.warnings[0]
-    assert read(content, earlier=True)[1][-1] == (1, 3, 1)
 
 
 def test_each_header_of_joined_files_holds_for_the_rows_below_it(read):
@@ -211,7 +209,6 @@ def test_each_header_of_joined_files_holds_for_the_rows_below_it(read):
     found, rows = read(text)
     assert rows == [(1, "a", 1), (2, "b", 1), (3, "c", 1), (4, "d", 1)]
     assert "not read: x" in found.warnings[0]
-    assert read("user,item\nitem,user\n5,6\n", earlier=True)[1] == [("item", "user", 1), (5, 6, 1)]
     with pytest.raises(UnreadableTable, match="line 3: another header, which lacks user: product_id"):
         read(PART + "product_id,customer_id\n3,4\n")
 
@@ -220,8 +217,6 @@ def test_each_time_may_have_its_own_unit_and_form(read):
     text = timed(1700000005, 1700000004, 1700000003000, "2023-11-14T22:13:22Z", 20231114221321, 1700000000000000000)
     assert [row[1] for row in read(text, time="t")[1]] == [5, 4, 3, 2, 1, 0]
     assert [row[1] for row in read(timed(20260102, 20260101120000, 20260101), time="t")[1]] == [2, 1, 0]
-    text = timed(1700000005, 1700000004, 1700000003000)
-    assert [row[1] for row in read(text, time="t", earlier=True)[1]] == [1, 0, 2]
     assert "far from the others" in read(timed(1700000005, 1700000004, 45000), time="t")[0].warnings[0]
 
 
@@ -239,7 +234,6 @@ def test_dates_with_two_readings_are_refused_with_the_option_that_settles_it(rea
     with pytest.raises(UnreadableTable, match=said):
         read(timed(*times), time="t")
     assert [row[1] for row in read(timed(*times), time="t", time_format=form)[1]] == [1, 0]
-    assert len(read(timed(*times), time="t", earlier=True)[1]) == 2
 
 
 def test_all_dates_of_a_column_decide_on_their_order(read):
@@ -255,4 +249,3 @@ def test_a_later_decimal_mark_that_contradicts_an_assumed_one_is_refused(read):
     text = "user;item;value\n" + "1;2;2.0\n" * 250 + "1;2;1.000\n1;2;2,0\n"
     with pytest.raises(UnreadableTable, match=r"'1\.000'.*'2,0'.*--decimal"):
         read(text)
-    assert len(read(text, earlier=True)[1]) == 252

@@ -116,16 +116,6 @@ async def test_unusual_ids_and_values_are_recorded(feed: Any) -> None:
     assert await feed.observe_many([]) == 0
 
 
-async def test_a_feed_says_that_an_older_node_cannot_reserve_places(feed: Any) -> None:
-    async def refuse(*_: Any, **__: Any) -> None:
-        raise BadQuery("a ranking query is [1, user, k, candidates, exclude seen, version, strict], [2], ...", {})
-
-    feed.client.run_query = refuse
-
-    with pytest.raises(BadQuery, match="older release"):
-        await feed.rank("Anna", new_items=1)
-
-
 async def test_a_text_is_one_candidate(feed: Any) -> None:
     await feed.rank(np.int64(1), np.int64(3), "Brazil", exclude_seen=np.True_)
     assert feed.client.sent == [queries.rank(1, 3, ["Brazil"], exclude_seen=True)]

@@ -317,7 +317,7 @@ async def test_a_refused_certificate_is_recognised_whatever_the_message_says(
     async with open_client(served.members, files, cluster=CLUSTER, settings=PATIENT) as client:
         await wait_for_refusal(client, "reworded")
 
-        assert any(link.lacks_trust for link in client.links)
+        assert any(link.is_barred for link in client.links)
 
 
 # ---------------------------------------------------------------------------------------------------------- forks

@@ -16,6 +16,7 @@ from node.io.server import incoming as module
 from node.io.server.incoming import PEER_SILENCE_S
 from node.io.server.peers import STILL_READING
 from node.protocol import (
+    CERTIFICATE_REFUSED,
     SPEAKS_FOR,
     ChangeMembers,
     Chunk,
@@ -37,7 +38,7 @@ from node.protocol import (
     ("who", "message", "reason"),
     [
         (CLIENT, Ping(1), "the first message must be Hello, not Ping"),
-        (CLIENT, Hello(99, CLUSTER, "client"), "wire version 99; this node speaks versions 4 to 11"),
+        (CLIENT, Hello(99, CLUSTER, "client"), "wire version 99; this node speaks versions 10 to 11"),
         (CLIENT, Hello(wire.VERSION, "aaaaaa", "client"), "cluster aaaaaa; this node belongs to 3f2a9c01"),
         (CLIENT, Hello(wire.VERSION, CLUSTER, "boss"), "unknown role 'boss'; known: peer, bulk, client"),
         (CLIENT, Hello(wire.VERSION, CLUSTER, "peer"), "client 'c1' is not a peer of n1"),
@@ -61,6 +62,20 @@ async def test_a_refused_connection_is_told_the_reason(
     assert bench.lines == [f"connection_closed: {reason}"]
     assert not bench.from_peers
     assert not bench.visits
+
+
+@pytest.mark.parametrize(("who", "role"), [(CLIENT, "client"), (PEER, "peer")])
+async def test_a_program_that_is_too_old_is_told_how_to_upgrade_before_anything_else(
+    autojump_clock: MockClock, bench: IncomingBench, who: Identity, role: str
+) -> None:
+    remote = bench.connect(who)
+
+    await remote.say(Hello(wire.OLDEST - 1, CLUSTER, role))
+
+    [goodbye] = await remote.frames.receive()
+    assert "Upgrade through 0.8.0, or stop all nodes" in goodbye.reason
+    assert goodbye.reason.startswith(CERTIFICATE_REFUSED), "or the errors of its writes would not show the reason"
+    assert bench.lines == [f"connection_closed: {goodbye.reason}"]
 
 
 async def test_a_node_passes_on_requests_in_the_name_of_whoever_asked_it(autojump_clock: MockClock, bench: IncomingBench) -> None:

@@ -174,6 +174,7 @@ async def test_an_invalid_message_from_a_peer_ends_only_the_connection_and_the_l
         (PreVote(1, 1, 1), "unexpected PreVote"),
         (Goodbye("no peer of mine"), "refused: no peer of mine"),
         (Hello(99, CLUSTER, "node"), "speaks version 99"),
+        (Hello(wire.OLDEST - 1, CLUSTER, "node"), "Upgrade through 0.8.0, or stop all nodes"),
         (Hello(wire.VERSION, "aaaaaa", "node"), "of cluster aaaaaa"),
     ]
     for raw, reason in [*frame, *((None, words) for _, words in messages)]:
@@ -324,9 +325,9 @@ async def test_an_older_peer_gets_its_version_until_it_has_been_upgraded(autojum
         await trio.sleep(2)
         assert offered == [wire.VERSION, wire.OLDEST]
         assert link.connected
-        peers.send([("n2", AppendEntriesReply(1, True, 1, 0, 0, 0, lost=True))])
+        peers.send([("n2", AppendEntriesReply(1, True, 1, 0, 0, 0, nonce=5))])
         await trio.sleep(1)
-        assert [message.lost for message in bodies] == [False], "an older node does not know this field"
+        assert [message.nonce for message in bodies] == [0], "an older node does not know this field"
         speaks[0] = wire.VERSION
         await trio.sleep(10)
         assert offered[2:] == [wire.VERSION, wire.VERSION]

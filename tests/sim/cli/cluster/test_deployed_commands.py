@@ -183,7 +183,7 @@ def test_nodes_with_the_same_release_and_build_share_a_line() -> None:
         "version 0.5.0, interpreted: n1, n3",
         "version 0.4.0: n2",
         "version 0.5.0, compiled: n4",
-        "version before 0.4.0: n5",
+        "version unknown: n5",
     ]
 
 

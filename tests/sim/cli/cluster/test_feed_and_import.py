@@ -18,9 +18,7 @@ from typing import Any
 import pytest
 import trio
 
-from node.admin.interactions.earlier_imports import earlier_rows
-from node.admin.interactions.reader import CHUNK, Interaction, ReadOptions, Rows
-from node.admin.model import importing
+from node.admin.interactions.reader import CHUNK, Interaction, Rows
 from node.io.client.feed import Feed, open_feed
 from node.io.client.sync_feed import SyncFeed
 from node.io.client.types import Declined
@@ -164,27 +162,6 @@ def exported_users(cluster, folder):
     run(cluster, "export", str(folder))
     with (folder / "users.csv").open(encoding="utf-8") as file:
         return {row["id"]: int(row["interactions"]) for row in csv.DictReader(file)}
-
-
-@pytest.mark.parametrize("second", ["9002.0", "NULL"], ids=["understood in another way", "refused"])
-def test_an_import_that_an_earlier_release_has_begun_is_finished_with_each_row_once(cluster, tmp_path, second):
-    path = tmp_path / "plays.csv"
-    path.write_text(f"user,item\n9001.0,1\n{second},1\n")
-    with contextlib.ExitStack() as stack:
-        source = earlier_rows(path, ReadOptions(), stack).source
-
-    async def begin():
-        async with operate.connected(cluster) as client:
-            await importing.Importer(client, source).add(iter([[("9001.0", 1, 1)]]))
-
-    before = exported_users(cluster, tmp_path).get("9001.0", 0)
-    trio.run(begin)
-    assert [(result["before"], result["imported"]) for result in (run(cluster, "import", str(path)) for _ in "12")] == [
-        (1, 1),
-        (2, 0),
-    ]
-    users = exported_users(cluster, tmp_path)
-    assert (users["9001.0"], users[second], "9001" in users) == (before + 1, 1, False)
 
 
 def test_an_import_for_which_the_model_has_no_room_is_refused_before_its_first_row(cluster, tmp_path, request):
