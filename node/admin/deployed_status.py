@@ -165,7 +165,7 @@ def is_readable(status: StatusFields) -> bool:
         for piece in facts.get("evidence", ()):
             numbers.append(piece["round"])
             texts += [piece["node"], piece["kind"]]
-    except AttributeError, KeyError, TypeError, ValueError, ArithmeticError, RecursionError:
+    except AttributeError, KeyError, TypeError, ValueError, OverflowError, RecursionError:
         return False
     complete = status.keys() >= {"quarantined", "digest", "digest_index"}
     return complete and all(type(one) is int for one in numbers) and all(type(one) is str for one in texts)

@@ -80,7 +80,7 @@ class Clients:
     def set_leader(self, view: CoreView, effects: Effects) -> None:
         """Remember the leader and the members, and tell every connected client."""
         self._members = view.members
-        # Clients need the names and addresses of the members. Older clients could not read the number of votes.
+        # Clients need the names and addresses of the members. The number of votes is of no use to them.
         texts = [_VOTES.sub(r"\1", member) if "*" in member else member for member in view.membership]
         self._leader = message = Leader(None if view.stands_aside else view.leader, view.term, texts)
         effects.clients += [(connection, message) for connection in self._connected]

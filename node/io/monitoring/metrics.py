@@ -324,7 +324,7 @@ def _computed(status: Mapping[str, Any]) -> Iterator[_Computed]:
     for key, (name, text) in _FACTS.items():
         if key in facts:
             yield name, text, "", {"": float(bool(facts[key]))}
-    if status.get("age_us") is not None:
+    if status.get("age_us") is not None and status.get("fresh_us"):
         ratio = status["age_us"] / status["fresh_us"]
         yield "server_state_age_ratio", "Age of the state divided by fresh_ms; above 1, answers are stale", "", {"": ratio}
     yield _FAILED, "Commands refused instead of being proposed", "reason", _by_name(status.get("commands_refused"))

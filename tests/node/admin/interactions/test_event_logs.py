@@ -283,7 +283,6 @@ def test_such_an_id_is_preferred_to_a_title(read, chosen, titles):
 
     assert items(rows) == [3, 4]
     assert survey.titles == titles
-    assert survey.has_passed_over  # so that an import which an earlier release began is finished with its ids
 
 
 @pytest.mark.parametrize(

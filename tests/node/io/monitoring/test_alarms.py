@@ -24,6 +24,7 @@ def usage(**used: int) -> dict[str, Any]:
 
 CALM: dict[str, Any] = {
     "role": "leader", "leader": "n1", "term": 3, "age_us": 120_000, "silent": [], "missed": [], "spare": 1, "slow": [],
+    "fresh_us": 1_000_000,
     "storage_stalled": False, "tier": "fresh",
     "quarantined": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
     "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,

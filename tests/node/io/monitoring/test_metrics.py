@@ -41,6 +41,7 @@ STATUS: dict[str, Any] = {
     "conflict_index": 0,
     "digest_agreed_index": None,
     "age_us": 250_000,
+    "fresh_us": 1_000_000,
     "tier": "fresh",
     "quarantined": None,
     "replay_problem": None,

@@ -280,9 +280,9 @@ async def test_only_a_message_that_is_slow_to_arrive_is_reported_as_a_sign_of_li
     assert 30 <= len(bench.receiving) <= 35, "about once in 20 ms"
 
 
-@pytest.mark.parametrize(("version", "is_told"), [(8, False), (9, True)])
+@pytest.mark.parametrize("version", [wire.OLDEST, wire.VERSION])
 async def test_a_peer_is_told_on_its_other_connection_too_that_a_long_message_is_still_being_read(
-    autojump_clock: MockClock, bench: IncomingBench, version: int, is_told: bool
+    autojump_clock: MockClock, bench: IncomingBench, version: int
 ) -> None:
     protocol, bulk = bench.connect(PEER), bench.connect(PEER)
     await protocol.say(Hello(version, CLUSTER, "peer"))
@@ -292,7 +292,7 @@ async def test_a_peer_is_told_on_its_other_connection_too_that_a_long_message_is
     await trickle(bulk, Chunk(1, 1, 2, bytes(10_000)), seconds=0.7)
 
     await protocol.say(Goodbye(""))
-    assert (Pong(STILL_READING) in await protocol.hears()) is is_told
+    assert Pong(STILL_READING) in await protocol.hears()
 
 
 async def test_a_client_is_pinged_while_its_long_request_is_still_being_read(
