@@ -5,11 +5,12 @@ import trio
 from client_peer import CLUSTER, PeerWorld, client_of, gather
 from trio.testing import MockClock
 
+from consensus import wire
 from node.io.client.client import BadCommand, ClientError, Event, NotDone, OutcomeUnknown, open_client
 from node.io.client.commands import LONGEST_COMMAND
 from node.io.config.config import Member
 from node.io.net.frames import FrameStream
-from node.protocol import Outcome, Ping, Query, Submit, UnreachableMembers
+from node.protocol import Goodbye, Hello, Outcome, Ping, Query, Submit, UnreachableMembers
 
 
 async def test_a_node_that_falls_silent_is_dropped_and_dialled_again(autojump_clock: MockClock, world: PeerWorld) -> None:
@@ -33,6 +34,20 @@ async def test_a_node_that_falls_silent_is_dropped_and_dialled_again(autojump_cl
             assert (await pending.wait()).attempts > 1
         assert peer.dials > dials
     assert [command for _, _, command in world.log] == [b"x", b"y"]
+
+
+async def test_every_error_says_how_to_upgrade_nodes_that_are_too_old(autojump_clock: MockClock, world: PeerWorld) -> None:
+    advice = "Upgrade through 0.8.0, or stop all nodes"
+    for peer in world.peers.values():
+        peer.scripts[Hello] = lambda *_: [Hello(wire.OLDEST - 1, CLUSTER, "node"), Goodbye("unknown wire version")]
+
+    async with open_client(world.members, cluster=CLUSTER, dial=world.dial, seed=1) as client:
+        with pytest.raises(NotDone, match=advice):
+            await client.submit(b"x", deadline_s=1)
+        with pytest.raises(ClientError, match=advice):
+            await client.query(b"q")
+        with pytest.raises(ClientError, match=advice):
+            await client.status("n1")
 
 
 async def test_a_connection_stays_open_while_a_long_request_is_on_its_way_although_no_answer_can_arrive(
