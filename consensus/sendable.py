@@ -25,7 +25,7 @@ from consensus.signatures import signature_of
 _PACKED_INTS: Final = range(-(1 << 63), 1 << 64)
 _OVERHEAD_BYTES: Final = 9
 """msgpack needs at most this much for a number, or for the header of any other value."""
-_NOT_SET: Final = object()
+_NOT_SET = sentinel("_NOT_SET")
 
 
 class Unsendable(ValueError):

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-import tomli_w
+lazy import tomli_w
 
 from node.io.file_lookup import exists, is_file, with_advice
 from node.io.schema import shown

@@ -232,14 +232,14 @@ class Reader:
         values: Mapping[str, Any],
         key: str = "",
         *,
-        given: Mapping[str, Any] | None = None,
+        given: Mapping[str, Any] = frozendict(),
         apart: Collection[str] = (),
     ) -> T:
         """Returns the dataclass `kind`, made from a table. `key`: the full name of the table. `given`: the values of fields that
         are not read from it. `apart`: further keys that it may have, which the caller reads."""
         dataclass_: Any = kind
         fields = {item.name.removesuffix("_"): item for item in dataclasses.fields(dataclass_)}
-        made = dict(given or {})
+        made = dict(given)
         types = {name: _types(dataclass_)[item.name] for name, item in fields.items() if name not in made}
         found = self._table(types | dict.fromkeys(apart, Any), values, key)
         for name, hint in types.items():

@@ -136,7 +136,7 @@ class Program:
         pipe: bool = False,
         network: Path | None = None,
         cwd: Path | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str] = frozendict(),
         reach: Iterable[Path] = (),
         tracer: Tracer | None = None,
         inherit_env: bool = True,
@@ -148,7 +148,7 @@ class Program:
         in which it sees only its working folder, the paths in its command line and `reach`. `linger_s`: how long other
         processes may outlive the first. Those that must then be killed are named in `left_behind`. Raises OSError."""
         words = [str(word) for word in command]
-        plan = _plan(words, (cwd or Path()).absolute(), env or {}, [path.absolute() for path in reach], inherit_env, hidden)
+        plan = _plan(words, (cwd or Path()).absolute(), env, [path.absolute() for path in reach], inherit_env, hidden)
         plan.update(pipe=pipe, network=str(network or ""), linger_s=linger_s)
         self.left_behind: list[str] = []
         self.log = log

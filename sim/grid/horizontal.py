@@ -124,12 +124,12 @@ class Horizontal:
         return shown
 
 
-def horizontal_of(axis: Axis, region_of: Mapping[str, str] | None = None) -> Horizontal:
+def horizontal_of(axis: Axis, region_of: Mapping[str, str] = frozendict()) -> Horizontal:
     """Keys that vary together are placed by the first one. `none` among numbers stands apart, to the left of them."""
     labels = [label_of(step[:1] if all(value == step[0] for value in step) else step) for step in axis.steps]
     values = [step[0] for step in axis.steps]
     if len(axis.keys) == 1:
-        labels = [name_of(axis.name, value, region_of or {}) or label for value, label in zip(values, labels, strict=True)]
+        labels = [name_of(axis.name, value, region_of) or label for value, label in zip(values, labels, strict=True)]
     numbers = sorted(value for value in values if type(value) in (int, float))
     if len(numbers) < 2 or len(numbers) + values.count(None) < len(values) or len(set(values)) < len(values):
         return Horizontal(labels, range(len(values)), ())

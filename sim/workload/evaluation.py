@@ -135,14 +135,14 @@ class Trial:
         return FullRanking(self.interactions(at, at + 1)[0][:2] for at in self.asked.tolist())
 
     def compare(
-        self, models: Mapping[str, ModelSettings | None], step: Step = unwatched, *, numbers: Mapping[str, int] | None = None,
-        rules: Mapping[str, int] | None = None,
+        self, models: Mapping[str, ModelSettings | None], step: Step = unwatched, *, numbers: Mapping[str, int] = frozendict(),
+        rules: Mapping[str, int] = frozendict(),
     ) -> Evaluation:  # fmt: skip
         """Evaluate the models (name -> settings; None: model 1), one after the other, and the baselines. `numbers`: name -> the
         model's number, if it is not the newest; `rules` likewise. Raises DataError if a model refuses interactions."""
         shares = {}
         for name, settings in models.items():
-            machine = model(settings, (numbers or {}).get(name, MODEL), (rules or {}).get(name))
+            machine = model(settings, numbers.get(name, MODEL), rules.get(name))
             self.run(name, machine, step)
             faded, votes = machine.faded_votes()
             shares[name] = faded / max(votes, 1)

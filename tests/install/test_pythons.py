@@ -17,8 +17,7 @@ pytestmark = pytest.mark.slow
 EXTRAS = ("data", "cluster", "systems", "tables")
 """The extras that the installed code can use."""
 PYTHON = PROJECT["requires-python"].removeprefix(">=")
-FREE_THREADED = "3.14t"
-"""The newest that conda-forge offers. pip is told to overlook that the project asks for a newer one."""
+FREE_THREADED = f"{PYTHON}t"
 ONE_CUT = ROOT / "tests/support/one-cut.toml"
 
 IMPORT_ALL = """
@@ -50,8 +49,6 @@ def lowest_packages() -> list[str]:
 def test_every_module_is_imported_and_a_drill_passes(version: str, packages: str, tmp_path: Path, cores: Cores) -> None:
     python, sources = find_python(version), copy_sources(tmp_path / "sources")
     options = lowest_packages() if packages == "lowest" else []
-    if version == FREE_THREADED:
-        options.append("--ignore-requires-python")
     programs = install(python, tmp_path, f"{sources}[{','.join(EXTRAS)}]", *options)
     shutil.rmtree(sources)
     assert "node.ranking.compiling.compiled" in run(tmp_path, programs / "python", "-c", IMPORT_ALL).split()

@@ -23,8 +23,7 @@ from packaging.requirements import Requirement
 PROGRAMS = ("micromamba", "mmdebstrap", "systemd-nspawn")
 CACHE = ROOT / ".cache" / "wine"
 CONSTRAINTS = ROOT / "constraints.txt"
-PYTHON = "3.14"
-"""The newest that conda-forge offers for Windows. pip is told to overlook that the project asks for a newer one."""
+PYTHON = PROJECT["requires-python"].removeprefix(">=")
 DEBIAN = ("--variant=apt", "--include=wine,wine64", "--dpkgopt=force-unsafe-io", "trixie")
 """The options of mmdebstrap."""
 ONLY_ON_WINDOWS = ("cffi", "colorama")
@@ -70,17 +69,7 @@ class Windows:
         (wheel,) = folder.glob("ridethrough-*.whl")
 
         make = ("/wine/python/python.exe", "-m", "venv", "--system-site-packages", "--without-pip", "environment")
-        install = (
-            "python",
-            "-m",
-            "pip",
-            "install",
-            "--no-index",
-            "--no-deps",
-            "--no-compile",
-            "--ignore-requires-python",
-            wheel.name,
-        )
+        install = ("python", "-m", "pip", "install", "--no-index", "--no-deps", "--no-compile", wheel.name)
         for words in (make, install):
             self.run(folder, *words)
 

@@ -315,7 +315,7 @@ async def ask(call: Call, query: bytes, consistency: Consistency, max_age_us: in
                 outcome = "ok"
                 return answer
             outcome = code_name(answer.code)
-            extra = {"leader": answer.leader} if answer.leader else None
+            extra = {"leader": answer.leader} if answer.leader else {}
             if answer.code == Code.BAD_QUERY:
                 raise HttpError(400, answer.reason, outcome)
             raise HttpError(503, answer.reason, outcome, headers=RETRY_AFTER, extra=extra)

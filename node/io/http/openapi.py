@@ -38,10 +38,10 @@ _ID: Final = {"anyOf": [COUNT, _TEXT_ID], "description": f"a text has at most {M
 """The id of a user or an item."""
 
 
-def table(required: Mapping[str, Any], optional: Mapping[str, Any] | None = None, *, others: bool = False) -> Schema:
+def table(required: Mapping[str, Any], optional: Mapping[str, Any] = frozendict(), *, others: bool = False) -> Schema:
     """Returns the schema of an object. `required`, `optional`: key -> schema of its value. `others`: whether the object may have
     other keys."""
-    schema: Schema = {"type": "object", "properties": {**required, **(optional or {})}, "additionalProperties": others}
+    schema: Schema = {"type": "object", "properties": {**required, **optional}, "additionalProperties": others}
     return schema | ({"required": list(required)} if required else {})
 
 

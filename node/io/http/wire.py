@@ -149,9 +149,9 @@ class Response:
         return head + self.body if with_body else head
 
 
-def json_response(body: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+def json_response(body: Any, status: int = 200, headers: Mapping[str, str] = frozendict()) -> Response:
     """Returns a JSON response. Raises ValueError if `body` contains NaN or infinity."""
-    return Response(_ENCODER.encode(body).encode() + b"\n", status, dict(headers or {}), JSON)
+    return Response(_ENCODER.encode(body).encode() + b"\n", status, dict(headers), JSON)
 
 
 # -------------------------------------------------------------------------------------------------------- errors
@@ -166,15 +166,15 @@ class HttpError(Exception):
         text: str,
         code: str,
         *,
-        headers: Mapping[str, str] | None = None,
-        extra: Mapping[str, Any] | None = None,
+        headers: Mapping[str, str] = frozendict(),
+        extra: Mapping[str, Any] = frozendict(),
     ) -> None:
         super().__init__(text)
         self.status = status
         self.text = text
         self.code = code
-        self.headers = dict(headers or {})
-        self.extra = dict(extra or {})
+        self.headers = dict(headers)
+        self.extra = dict(extra)
 
     def response(self) -> Response:
         return json_response({"error": self.text, "code": self.code, **self.extra}, self.status, self.headers)

@@ -186,7 +186,7 @@ def _readable(value: Any) -> Any:
     return value
 
 
-_NOTHING: Final = object()
+_NOTHING = sentinel("_NOTHING")
 
 
 class _Reader:

@@ -26,7 +26,7 @@ HELD: Final = Keyword("held")
 """Value of a mutex that a process has acquired. The value of a free mutex is None."""
 
 
-MISSING: Final = object()
+MISSING = sentinel("MISSING")
 """The value of an event that has none, which is not the same as nil."""
 
 _FIELDS: Final = frozenset({"process", "type", "f", "value", "key", "time"})

@@ -204,7 +204,7 @@ def percentiles(values: Iterable[int]) -> dict[str, int]:
 
 
 def rank_availability(
-    operations: Sequence[Operation], domains: Mapping[str, str] | None = None, limit_us: int = RANK_LIMIT_US
+    operations: Sequence[Operation], domains: Mapping[str, str] = frozendict(), limit_us: int = RANK_LIMIT_US
 ) -> Availability:
     """Compute the statistics of all rank requests. `domains`: node -> power domain; None: not known. `limit_us`: longest allowed
     latency."""
@@ -223,7 +223,6 @@ def rank_availability(
                 )
     kinds = sorted({o.consistency or "?" for o in answered})
     latencies = {kind: [(o.returned or 0) - o.invoke for o in answered if o.consistency == kind] for kind in kinds}
-    where = domains or {}
     return Availability(
         requests=len(queries),
         failed=failures.total(),
@@ -231,7 +230,7 @@ def rank_availability(
         by_source=_count(o.source or "none" if o.outcome == "ok" else "none" for o in queries),
         by_consistency=_count(o.consistency or "?" for o in queries),
         by_node=_count(o.node or "?" for o in answered),
-        by_domain=_count(where.get(o.node or "", "?") for o in answered),
+        by_domain=_count(domains.get(o.node or "", "?") for o in answered),
         failed_by_reason=dict(sorted(failures.items())),
         latency_us=percentiles((o.returned or 0) - o.invoke for o in answered),
         latency_by_consistency_us={kind: percentiles(values) for kind, values in latencies.items()},

@@ -120,13 +120,13 @@ class NodeTable:
 
     def __init__(
         self, *, protocol: ExplorableProtocol, members: Sequence[NodeId], slow_disks: bool, restarts: bool,
-        founders: Sequence[str] = (), witnesses: Collection[NodeId] = (), priorities: Mapping[NodeId, int] | None = None,
+        founders: Sequence[str] = (), witnesses: Collection[NodeId] = (), priorities: Mapping[NodeId, int] = frozendict(),
     ) -> None:  # fmt: skip
         self.protocol = protocol
         self.members = (*members, protocol.byzantine.name) if protocol.byzantine else tuple(members)
         self._founders = founders or self.members
         self._is_plugin = is_plugin(protocol.name)
-        self._witnesses, self._priorities = witnesses, priorities or {}
+        self._witnesses, self._priorities = witnesses, priorities
         self.facts: list[Facts] = []
         self.messages: list[Message] = []
         self.sent_to = [0] * len(self.members)

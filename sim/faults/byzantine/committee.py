@@ -30,11 +30,11 @@ def committee(members: Sequence[NodeId], tolerated: tuple[int, int] | None = Non
 
 def roster_of(
     epoch: int, members: Sequence[NodeId], keys: Notary, tolerated: tuple[int, int] | None = None,
-    domains: Mapping[NodeId, str] | None = None,
+    domains: Mapping[NodeId, str] = frozendict(),
 ) -> Roster:  # fmt: skip
     """Returns the roster of `committee(members, tolerated)`. As in a real cluster, the first one has only names and keys."""
     made, address = committee(members, tolerated), "" if epoch == EPOCH else ADDRESS
-    listed = [RosterMember(name, keys.signer(name).public, (domains or {}).get(name, ""), address) for name in members]
+    listed = [RosterMember(name, keys.signer(name).public, domains.get(name, ""), address) for name in members]
     return Roster(epoch, tuple(listed), made.stop, made.lie)
 
 

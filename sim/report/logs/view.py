@@ -37,7 +37,7 @@ class ClusterView:
     def _repr_svg_(self) -> str:
         return self.svg()
 
-    def lines(self, more: Mapping[str, Mapping[str, object]] | None = None) -> list[str]:
+    def lines(self, more: Mapping[str, Mapping[str, object]] = frozendict()) -> list[str]:
         """Returns the table, and below it what its entries contain. `more`: further columns, as title -> node -> value."""
         indexes, nodes = self._columns(), self.nodes.values()
         table: dict[str, Sequence[object]] = {
@@ -49,7 +49,7 @@ class ClusterView:
             table["vote"] = [node.vote for node in nodes]
         table["durable"] = [node.durable_index for node in nodes]
         table["commit"] = [node.commit_index for node in nodes]
-        for title, values in (more or {}).items():
+        for title, values in more.items():
             table[title] = [values.get(name) for name in self.nodes]
 
         cells = [[title, *("-" if value is None else clean(value) for value in values)] for title, values in table.items()]
