@@ -171,7 +171,7 @@ def _check_import_is_safe(module: ModuleType, path: Path, title: str) -> None:
         tree = ast.parse(path.read_bytes())
     except (OSError, SyntaxError, ValueError) as error:
         raise PluginError(f"{path} cannot be read: {error}") from None
-    guarded = [line for node in ast.walk(tree) if isinstance(node, ast.If) and _is_guard(node.test) for line in node.body]
+    guarded = [*node.body for node in ast.walk(tree) if isinstance(node, ast.If) and _is_guard(node.test)]
     if not running or not all(any(node.lineno <= line <= (node.end_lineno or 0) for node in guarded) for line in running):
         raise PluginError(
             f"each of them would import {path.name} and run the whole experiment again; put the experiment under "

@@ -188,7 +188,7 @@ def _cause(text: str, number: int, column: int, slips: Mapping[str, str]) -> str
 def _too_deep(value: Any) -> bool:
     level = [value]
     for _ in range(MAX_DEPTH):
-        level = [inner for outer in level for inner in _inside(outer)]
+        level = [*_inside(outer) for outer in level]
     return bool(level)
 
 

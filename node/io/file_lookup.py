@@ -75,7 +75,7 @@ def glob(folder: Path, pattern: str) -> list[Path]:
     found = [folder / name for name in _names_in(folder) if fnmatchcase(name, first)]
     if not rest:
         return found
-    return [path for inner in found for path in glob(inner, rest)]
+    return [*glob(inner, rest) for inner in found]
 
 
 def files_below(folder: Path) -> list[Path]:

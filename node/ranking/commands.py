@@ -264,7 +264,7 @@ def _has_negative(values: Sequence[int] | None) -> bool:
 def delta(table: str, rows: Sequence[Id], deltas: Sequence[Sequence[int]]) -> bytes:
     """Return a DELTA command: it adds the Q16 integers `deltas[i]` to the row with id `rows[i]` of `table` (`user`, `item`,
     `history` or `bias`)."""
-    return _pack(Kind.DELTA, table, list(rows), [value for row in deltas for value in row])
+    return _pack(Kind.DELTA, table, list(rows), [*row for row in deltas])
 
 
 def publish(version: str, expected: str | None = None) -> bytes:
@@ -348,7 +348,7 @@ def set_factors(table: str, rows: Sequence[Id], values: Sequence[Sequence[int]],
     have the same length. If the model has more factors, the others become zero. With `add`, the values are added to the rows."""
     if len(set(map(len, values))) > 1 or len(values) != len(rows):
         raise CommandError("SET needs one row of values for each id, all of the same length")
-    return _pack(Kind.SET, table, list(rows), [value for row in values for value in row], add)
+    return _pack(Kind.SET, table, list(rows), [*row for row in values], add)
 
 
 def _listed(ids: Sequence[Id]) -> list[Id]:

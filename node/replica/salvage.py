@@ -58,7 +58,7 @@ def read(disk: Disk, identity: Identity) -> Remains:
     segment, _, _ = choose_segment(disk, disk.names(), identity)
     newest = snapshot.newest(disk, identity)
     state = PersistentState(identity.node, of_names(()))
-    journal = [record for batch in segment.batches for record in batch.records]
+    journal = [*batch.records for batch in segment.batches]
     recovery.recover(state, journal, newest[0] if newest else None)
     if state.lost != (0, 0):
         raise ValueError(f"entries up to {state.lost[1]} were lost with a damaged snapshot, and not all had been sent again")

@@ -151,7 +151,7 @@ def _broken_promises(row: Row, scenario: str, verdict: RunVerdict) -> list[str]:
 
 def _untested(row: Row, verdicts: Mapping[str, RunVerdict]) -> list[str]:
     runs = [untested_in(decision_of(verdict)) for verdict in verdicts.values()]
-    made = {name for verdict in verdicts.values() for name in made_in(decision_of(verdict))}
+    made = {*made_in(decision_of(verdict)) for verdict in verdicts.values()}
     if any(verdict["cuts"] and not verdict["system"]["no_loss"] and not verdict["void"] for verdict in verdicts.values()):
         made.add(UNSYNCED)
     if row.nodes != 1:

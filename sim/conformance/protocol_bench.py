@@ -172,7 +172,7 @@ class Bench(FaultyDriver[Node]):
         if out.wait and next(self._recovery_checks) % self.recovery_check_every == 0:
             # Rules 1 and 2: messages in `out.wait` leave when all records so far are durable. A restart from these records must
             # recover everything that the messages promise.
-            unsynced = [record for write in node.writes for record in write.records]
+            unsynced = [*write.records for write in node.writes]
             found = self._recovered(node, [*node.disk, *unsynced, *out.records])
             now = node.up.observe()
             assert durable_state(found) == durable_state(now), (

@@ -141,7 +141,7 @@ class Board:
             "nodes": {node: self._node(node, max(commits, default=0)) for node in self.domains},
             "dark": sorted(self.dark),
             "silenced": sorted(self.silenced),
-            "blocked": sorted({pair for pairs in self.faults.values() for pair in pairs}),
+            "blocked": sorted({*pairs for pairs in self.faults.values()}),
         }
         frame["no_quorum"] = _has_no_quorum(frame["nodes"].values())
         for kind, requests in self._requests.items():

@@ -135,7 +135,7 @@ class Failovers(ABC):
         return [node for node in self._nodes if node not in lost and not self._live.is_gone(node)]
 
     def _lack_of_majority(self, disturbance: Disturbance, active: Collection[Disturbance]) -> str:
-        cut = {pair for other in active for pair in other.cut}
+        cut = {*other.cut for other in active}
         if 2 * reach(self._candidates(disturbance, active), cut) > len(self._members()):
             return ""
         return "the other nodes were no majority"
@@ -198,7 +198,7 @@ class OwnFailovers(Failovers):
         if self._shape.committee is not None:
             return "the leader changes with every block"
         if protocol := plugin_of(self._shape):
-            down = [node for other in active for node in other.down]
-            cut = [pair for other in active for pair in other.cut]
+            down = [*other.down for other in active]
+            cut = [*other.cut for other in active]
             return protocol.stopped_without(self._nodes, down) or stopped_by_partition(protocol, self._nodes, cut)
         return self._lack_of_majority(disturbance, active)

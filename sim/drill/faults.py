@@ -155,7 +155,7 @@ class Faults:
 
     def _taken(self, plan: ScenarioFault) -> set[str]:
         """Return the nodes that this fault must not hit, because it would undo another fault of their process or disk."""
-        return {node for other in self._on_nodes.values() if not plan.can_join(other.plan) for node in nodes_of(other.record)}
+        return {*nodes_of(other.record) for other in self._on_nodes.values() if not plan.can_join(other.plan)}
 
     async def _find_leader(self, plan: ScenarioFault) -> str | None:
         if plan.aims_at == "leader":

@@ -498,7 +498,7 @@ def stopping_cuts(run: RecordedRun, protocol: ProtocolDescription) -> dict[int, 
         next_us = spans[number][0] if number < len(spans) else math.inf
         # Nodes may also lack power because of other cuts. Their number can grow only when a cut begins.
         moments = [begin for begin, _, _ in spans if cut_us <= begin < restored_us]
-        dark = [{node for begin, end, names in spans if begin <= at < end for node in names} for at in moments]
+        dark = [{*names for begin, end, names in spans if begin <= at < end} for at in moments]
         reasons = [protocol.stopped_without(nodes, names) for names in dark]
         reasons += [fault["stops"] for fault in faults if fault["at_us"] < next_us and cut_us < fault["until_us"]]
         if any(reasons):

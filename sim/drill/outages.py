@@ -133,7 +133,7 @@ class Outages:
             "between_write_and_fsync": cut.between_write_and_fsync,
             "unsynced_bytes_dropped": cut.unsynced_bytes_dropped,
             "torn": cut.torn,
-            "nodes": [node for name in domains for node in nodes[name]],
+            "nodes": [*nodes[name] for name in domains],
         }
         self.records.append(record)
         live.cuts += 1

@@ -147,17 +147,17 @@ class Quorum:
 
     def _running(self, active: Sequence[_Span], at_us: float) -> list[str]:
         """Return the honest members that are not down."""
-        absent = {node for span in active for node in span.down} | {member.node for member in self._scenario.liars}
+        absent = {*span.down for span in active} | {member.node for member in self._scenario.liars}
         absent.update(node for fault in self._lost if fault["at_us"] <= at_us for node in nodes_of(fault))
         return sorted(self._members.at(at_us) - absent)
 
     def _has_quorum(self, active: Sequence[_Span], at_us: float) -> bool:
-        return self._is_quorum(self._running(active, at_us), {pair for span in active for pair in span.cut}, at_us)
+        return self._is_quorum(self._running(active, at_us), {*span.cut for span in active}, at_us)
 
     def _has_healthy_quorum(self, active: Sequence[_Span], at_us: float) -> bool:
         bad_links = {pair for span in active for pair in (*span.cut, *span.slow_links)}
-        unfit = {node for span in active for node in span.slow_nodes}
-        out_of_reach = {node for pair in bad_links if OUTSIDE in pair for node in pair}
+        unfit = {*span.slow_nodes for span in active}
+        out_of_reach = {*pair for pair in bad_links if OUTSIDE in pair}
         reached = [node for node in self._running(active, at_us) if node not in unfit | out_of_reach]
         if not self._any_forwards(reached, bad_links):
             unfit |= out_of_reach
@@ -169,7 +169,7 @@ class Quorum:
         """Return whether one of these nodes can serve clients whoever leads. A witness cannot, because it answers no queries."""
         shape = self._scenario.cluster
         witnesses = shape.node_names[shape.nodes - shape.witnesses :]
-        badly_linked = {node for pair in bad_links for node in pair}
+        badly_linked = {*pair for pair in bad_links}
         return self._forwards and any(node not in witnesses and node not in badly_linked for node in reached)
 
     def _is_quorum(self, nodes: list[str], cut: Collection[Pair], at_us: float) -> bool:

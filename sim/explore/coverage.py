@@ -43,7 +43,7 @@ def counted_as(fault: Fault) -> str:
 def menu(options: Options) -> list[str]:
     """Returns every label that can be drawn with these options: a kind, or a kind with one of its variants."""
     strategies = options.strategies or subjects.protocol(options.protocol).strategy_names
-    return [one for name in drawable(options) for one in _labels(name, strategies if name == "byzantine" else ())]
+    return [*_labels(name, strategies if name == "byzantine" else ()) for name in drawable(options)]
 
 
 def _labels(kind: str, variants: tuple[str, ...] = ()) -> list[str]:
@@ -213,7 +213,7 @@ def mark_places(protocol: str = "raft", machine: str = MIXED) -> dict[str, str]:
     if family(machine) not in (MIXED, "ranking"):
         elsewhere += (RANKING_PLACE,)
     similar = protocol if protocol in OWN_MARKS else "raft"
-    excluded = {mark for name in OWN_MARKS if name != similar for mark in OWN_MARKS[name]}
+    excluded = {*OWN_MARKS[name] for name in OWN_MARKS if name != similar}
     return {mark: place for mark, place in all_places().items() if mark not in excluded and not place.startswith(elsewhere)}
 
 

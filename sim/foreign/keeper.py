@@ -89,7 +89,7 @@ def _hide(folders: list[str], paths: list[str]) -> None:
     """Leave nothing in these folders but the paths, and the ways to them."""
     entries: dict[str, set[str]] = {folder: set() for folder in folders}
     hidden, whole = tuple(f"{folder}/" for folder in folders), tuple(f"{os.path.realpath(path)}/" for path in paths)
-    for folder, name in [step for path in paths for step in _steps(path)]:
+    for folder, name in [*_steps(path) for path in paths]:
         if f"{folder}/".startswith(hidden) and not f"{folder}/".startswith(whole):
             entries.setdefault(folder, set()).add(name)
     for folder in sorted(entries):  # parents first
@@ -138,7 +138,7 @@ def _require_open_way(plan: dict[str, Any]) -> None:
     """Without a mount namespace, nothing can open the way to the files in the command line. Raises OSError."""
     if plan["hidden"]:
         raise OSError(errno.EPERM, "no folder can be hidden, because this machine refuses namespaces")
-    for folder, _ in [step for file in plan["files"] for step in _steps(file)]:
+    for folder, _ in [*_steps(file) for file in plan["files"]]:
         if plan["user"][0] != os.geteuid() and not _permits(os.stat(folder), plan["user"], os.X_OK):
             remedy = "give the container the capability CAP_SYS_ADMIN, move the files, or run this as an ordinary user"
             raise OSError(errno.EACCES, f"{folder} is closed to user {plan['user'][0]}, and root may not mount here; {remedy}")

@@ -103,7 +103,7 @@ def _plan(
     named = {os.path.join(cwd, part) for word in (program, *words[1:]) for part in (word, *_WORD.findall(word))}
     named = {path for path in named if not _SPECIAL.match(path)}
     files = {os.path.realpath(path) for path in named if os.path.isfile(path)}
-    searched = [folder for name in _SEARCH_PATHS for folder in env.get(name, "").split(":")]
+    searched = [*env.get(name, "").split(":") for name in _SEARCH_PATHS]
     searched += [f"{os.path.dirname(os.path.realpath(os.path.join(cwd, program)))}/../{name}" for name in _BESIDE_BIN]
     ours = [sys.executable, sys.prefix, sys.base_prefix, str(ROOT), *sys.path]
     implied = [] if hidden else [*searched, *ours]

@@ -101,7 +101,7 @@ def axes_of(vary: Mapping[str, Iterable[Any]], base: Mapping[str, Any], *, other
     if not vary:
         raise ScenarioError("a grid needs a key to vary, as in --vary cluster.nodes=3,5")
     axes = [_axis(name, values, other_processes) for name, values in vary.items()]
-    keys = [key for axis in axes for key in axis.keys]
+    keys = [*axis.keys for axis in axes]
     for key in keys:
         if keys.count(key) > 1:
             raise ScenarioError(f"{key} is varied twice; give all its values at once")

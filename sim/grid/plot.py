@@ -58,12 +58,12 @@ def draw(result: GridResult, event: str, to: Path) -> None:
     panels = [[Panel(event, phase, figure) for phase in phases] for figure in PANELS]
     legend_columns = 2 if max(map(len, series.lines)) < 50 else 1
     height = 0.8 + 1.25 * len(PANELS) + 0.17 * len(series.lines) / legend_columns
-    caption = f"{_subject(result)} {series.explanation([panel for row in panels for panel in row])}"
+    caption = f"{_subject(result)} {series.explanation([*row for row in panels])}"
 
     with plots.plotting(to, WIDTH_INCHES, height, caption) as canvas:
         grid = canvas.subplots(len(PANELS), len(phases), sharex=True, sharey="row", squeeze=False)
         for row, of_row in zip(grid, panels, strict=True):
-            drawn = [value for axes, panel in zip(row, of_row, strict=True) for value in series.draw(axes, panel)]
+            drawn = [*series.draw(axes, panel) for axes, panel in zip(row, of_row, strict=True)]
             # Only now, because a limit that is set ends the scaling of all panels of its row.
             for axes in row:
                 _scale(axes, of_row[0].figure, drawn)

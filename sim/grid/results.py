@@ -142,7 +142,7 @@ class GridResult(Assertable):
     @property
     def not_tested(self) -> list[str]:
         """A sentence for each thing that a reader might take for tested, and that no run has tested."""
-        sentences = never_tested([run.untested for run in self.runs], {name for run in self.runs for name in run.made})
+        sentences = never_tested([run.untested for run in self.runs], {*run.made for run in self.runs})
         if not any(numbers for cell in self.cells for numbers in cell.numbers.values()):
             sentences.append("Not tested: any failure, because no run had a cut, a fault or a Byzantine node.")
         return sentences

@@ -137,7 +137,7 @@ class Incident:
 
     def first_min(self, layout: str) -> float:
         """Returns the minute of the incident at which the first node goes dark. Raises GridError."""
-        spans = [span for spans in self.dark(layout).values() for span in spans]
+        spans = [*spans for spans in self.dark(layout).values()]
         return min((at for at, _ in spans), default=0.0) / self.minute_s
 
     def battery_s(self, layout: str, node: str, at_s: float) -> float:

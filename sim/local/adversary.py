@@ -146,7 +146,7 @@ class LyingNode(Node):
 
     def _from_peer(self, peer: str, batch: list[Any]) -> None:
         now = now_us()
-        received = [pair for message in batch for pair in self._strategy.hear(peer, message, now)]
+        received = [*self._strategy.hear(peer, message, now) for message in batch]
         self._send_unasked(self._strategy.take_ready)
         for sender, pairs in groupby(received, lambda pair: pair[0]):
             super()._from_peer(sender, [message for _, message in pairs])

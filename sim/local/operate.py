@@ -254,7 +254,7 @@ def around_faults(cluster: LocalClusterFolder, state: ClusterStatus) -> LocalClu
     """Return the cluster with direct addresses for the nodes whose links to clients have a fault. Whoever has caused the fault
     wants to see what those nodes do meanwhile. A silenced domain stays out of reach."""
     disturbed = {end for fault in state.faults.values() for pair in fault.pairs if OUTSIDE in pair for end in pair}
-    silenced = {node for domain in state.domains.values() if domain.silenced for node in domain.nodes}
+    silenced = {*domain.nodes for domain in state.domains.values() if domain.silenced}
     direct = disturbed - silenced
     places = (replace(place, client_port=place.listen) if place.id in direct else place for place in cluster.nodes)
     return replace(cluster, nodes=tuple(places))

@@ -254,7 +254,7 @@ def _domain_class(frame: Frame, domain: str) -> str:
 
 def _log(frame: Frame) -> tuple[str, float]:
     height = 96.0
-    rows = [row for samples in frame.run.nodes for row in samples.rows]
+    rows = [*samples.rows for samples in frame.run.nodes]
     high = max((row.get("commit") or 0 for row in rows), default=0)
     y = Scale(0, max(high, 1) * 1.05, frame.top + height, frame.top)
     parts = [_title(frame, "Log", "entries"), _grid(frame, y, ticks(0, high, 3), compact)]

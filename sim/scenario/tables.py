@@ -286,7 +286,7 @@ class ScenarioFault(FaultKeys):
         """The role by which it names its target. A drill must know the leader to carry out such a fault."""
         if self.shape:
             return shapes.parse(self.shape)[0].aims_at
-        ends = {end for pair in self.pairs for end in pair.split(">")}
+        ends = {*pair.split(">") for pair in self.pairs}
         if {self.node, *ends} & {"leader", LEADER_DOMAIN}:
             return "leader"
         return "follower" if self.node == "follower" else ""

@@ -60,7 +60,7 @@ def across(domains: Domains, groups: Sequence[Group], one_way: bool) -> list[Pai
     if len(groups) == 1 and _is_list_of_lists(groups[0]):
         raise ClusterError("a list of lists would be one group; give each group as an argument, as in partition(*groups)")
     sides = [_ends_in(domains, group) for group in groups]
-    named = [node for side in sides for node in side]
+    named = [*side for side in sides]
     if twice := sorted({node for node in named if named.count(node) > 1}):
         raise ClusterError(
             f"a node can be in one group only; named twice: {', '.join(twice)}. A script cuts single links with disconnect()"
@@ -72,7 +72,7 @@ def across(domains: Domains, groups: Sequence[Group], one_way: bool) -> list[Pai
     if len(sides) < 2 or not all(sides):
         raise ClusterError("a partition needs two or more groups, none of them empty, such as partition(['n1', 'n2'])")
     directed = combinations(sides, 2) if one_way else permutations(sides, 2)
-    return [pair for senders, receivers in directed for pair in product(senders, receivers)]
+    return [*product(senders, receivers) for senders, receivers in directed]
 
 
 def _is_list_of_lists(group: object) -> bool:
@@ -80,7 +80,7 @@ def _is_list_of_lists(group: object) -> bool:
 
 
 def _all_nodes(domains: Domains) -> list[str]:
-    return in_order([node for nodes in domains.values() for node in nodes])
+    return in_order([*nodes for nodes in domains.values()])
 
 
 def _ends_in(domains: Domains, group: object) -> list[str]:

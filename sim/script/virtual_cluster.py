@@ -351,7 +351,7 @@ class VirtualCluster(ScriptedCluster):
         states = {name: state for name, state in named.items() if state.power != "dark"}
         if not states:
             raise ClusterError(f"domain {next(iter(named))} already has no power; `restore {domain}` first")
-        nodes = [node for state in states.values() for node in state.nodes]
+        nodes = [*state.nodes for state in states.values()]
         pids = self._world.pids(nodes)
         first, *others = [domain] if states == named else states
 
@@ -389,7 +389,7 @@ class VirtualCluster(ScriptedCluster):
             return world.now()
 
         now = self._act(restore)
-        nodes = [node for state in dark.values() for node in state.nodes]
+        nodes = [*state.nodes for state in dark.values()]
         pids = self._world.pids(nodes)
         return results.PowerRestored(
             domain=domain,

@@ -117,7 +117,7 @@ class Nats(System):
             return await asyncio.gather(*(_last(connection, key) for key in part))
 
         parts = (keys[start : start + _READS_AT_ONCE] for start in range(0, len(keys), _READS_AT_ONCE))
-        values = [value for part in parts for value in connection.run(read(part))]
+        values = [*connection.run(read(part)) for part in parts]
         return {key: value for key, value in zip(keys, values, strict=True) if value is not None}
 
     def leads(self, connection: NatsClient) -> bool:

@@ -46,7 +46,7 @@ class Postgres(System):
     def _folder(self) -> Path:
         """The first folder on PATH that has the server and `initdb`, or else the one of the newest package."""
         linked = [Path(folder, "postgres").resolve().parent for folder in os.get_exec_path()]
-        packaged = [folder for pattern in _FOLDERS for folder in Path("/").glob(pattern)]
+        packaged = [*Path("/").glob(pattern) for pattern in _FOLDERS]
         packaged.sort(key=lambda folder: [int(number) for number in re.findall(r"\d+", str(folder))], reverse=True)
         for folder in linked + packaged:
             if all(os.access(folder / program, os.X_OK) for program in ("postgres", "initdb")):

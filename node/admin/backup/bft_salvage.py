@@ -39,7 +39,7 @@ class Remains:
         if forgetting.is_declared(disk.names()):
             raise ValueError("the disk is declared lost")
         segment, _, _ = choose_segment(disk, disk.names(), identity)
-        stored = [record for batch in segment.batches for record in batch.records]
+        stored = [*batch.records for batch in segment.batches]
         if records.after_handover(stored):
             raise ValueError("the member had lost its disk, and had not rejoined yet")
         handovers, parts = _split(stored)

@@ -289,7 +289,7 @@ def _with_lineage(made: Deployment, lineage: Lineage) -> Deployment:
     if made.own:
         outside = [] if made.own in newest.names else [made.own]
     else:
-        ever = {name for roster in lineage.rosters for name in roster.names}
+        ever = {*roster.names for roster in lineage.rosters}
         outside = [one.node for one in joining.load(made.folder) if one.node not in ever]
     outsiders = tuple(_own_entry(made, name) for name in outside if exists(made.node_folder(name)))
     return dataclasses.replace(made, members=members, stop=newest.stop, lie=newest.lie, lineage=lineage, outsiders=outsiders)

@@ -349,7 +349,7 @@ def _check_succession(later: CommitteeFile) -> None:
     present = newest(later, lineage)
     _check_members(present.members)
     staying = {member.id: member.table() for member in present.members}
-    used = {name for roster in lineage.rosters for name in roster.names}
+    used = {*roster.names for roster in lineage.rosters}
     advice = "It can join only with new keys under a new name, which `keys` makes"
     for member in later.members:
         if member.id in staying:

@@ -241,7 +241,7 @@ class InteractionFile:
         roles = [*readers, *(role for role in ("event", "label", "order") if weigher and role in self.places)]
         parts = [self.parts(role) for role in roles]
         with step("reading") as watch:
-            for batch in self.table.batches([place for places in parts for place in places]):
+            for batch in self.table.batches([*places for places in parts]):
                 watch(self.table.share_read)
                 rest = iter(batch.columns)
                 # The cell of joined columns is a tuple.
@@ -506,7 +506,7 @@ class Survey:
         file = self.file
         if self.weigher is not None:
             self.weigher.check()
-            self.warnings += [warning for column in self.weigher.columns for warning in column.warnings()]
+            self.warnings += [*column.warnings() for column in self.weigher.columns]
         if file.reading.columns.get("item") is None and len(self.items) == self.rows.count >= MANY_ROWS:
             self.warnings.append(f"no {file.column('item')} occurs twice; if it numbers the rows, name the items with --item")
         if spellings := _two_spellings_of_an_address(self.users):
@@ -522,7 +522,7 @@ class Survey:
     @property
     def ignored(self) -> list[str]:
         """The names of the columns that are not used."""
-        used = {place for role in self.roles for place in self.file.parts(role)}
+        used = {*self.file.parts(role) for role in self.roles}
         return [name or f"{place + 1} (no name)" for place, name in enumerate(self.file.table.columns) if place not in used]
 
     def _advise(self) -> None:

@@ -508,7 +508,7 @@ class Judge:
         except UnreadableTable:  # a column of Parquet may have a type that Python lacks, which matters only if it is used
             if len(places) == 1:
                 return {}
-            return {place: names for one in places for place, names in self._sample_of([one]).items()}
+            return {**self._sample_of([one]) for one in places}
         return {place: [name for row in rows if (name := _text(row[at])) is not None] for at, place in enumerate(places)}
 
     def _first_values(self, place: int) -> list[str]:

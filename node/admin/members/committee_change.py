@@ -172,7 +172,7 @@ def _require_known(site: Site, names: Sequence[str]) -> None:
 
 
 def _ever_members(lineage: Lineage) -> set[str]:
-    return {name for roster in lineage.rosters for name in roster.names}
+    return {*roster.names for roster in lineage.rosters}
 
 
 # ------------------------------------------------------------------------------------------------------------- learn

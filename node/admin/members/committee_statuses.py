@@ -134,7 +134,7 @@ class Standing:
             return f"waiting: {sentences(self.obstacles)}"
         if not self.asked:
             return ""
-        consents = {name for change in self._changes.values() for name in _names_in(change.get("consents"))}
+        consents = {*_names_in(change.get("consents")) for change in self._changes.values()}
         if self.goes_on_by_itself and not consents:
             return "the members compare their snapshots"
         return f"{len(consents.intersection(self._present.names))} members have consented, and {self._present.quorum} are needed"

@@ -153,7 +153,7 @@ class Parquet(Table):
         try:
             # Without these two options, whole row groups are read ahead, and memory grows with the file.
             self._file: Any = parquet.ParquetFile(source.unpacked(), buffer_size=1 << 20, pre_buffer=False)
-            self._paths = [path for field in self._file.schema_arrow for path in self._leaves((field.name,), field.type)]
+            self._paths = [*self._leaves((field.name,), field.type) for field in self._file.schema_arrow]
         except self._errors as error:
             raise UnreadableTable(f"{self.name}: not a Parquet file: {error}") from None
         self.columns = [_name(path) for path in self._paths]

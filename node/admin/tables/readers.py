@@ -123,9 +123,7 @@ class _Grid(Table):
         if self._header is None:
             names = [str(number + 1) for number in range(len(names))]
         elif below and (width := _usual_width(below)) != len(names):
-            extra = [
-                cell for cells in (names, *below) if len(cells) in (width, len(names)) for cell in cells[min(width, len(names)) :]
-            ]
+            extra = [*cells[min(width, len(names)) :] for cells in (names, *below) if len(cells) in (width, len(names))]
             if not any(extra):  # a separator at the end of each row, or of the header
                 self._widths.add(width)
                 names = names[:width]

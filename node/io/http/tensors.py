@@ -135,7 +135,7 @@ def _flatten(data: list[Any], where: str) -> list[Any]:
     for _ in range(MAX_DIMENSIONS - 1):
         if not all(type(row) is list and len(row) == len(data[0]) for row in data):
             raise bad_request(f"{where}.data must be a flat list, or nested lists of equal length")
-        data = [element for row in data for element in row]
+        data = [*row for row in data]
         if not data or type(data[0]) is not list:
             return data
     raise bad_request(f"{where}.data has more than {MAX_DIMENSIONS} dimensions")

@@ -83,7 +83,7 @@ _KINDS: Final = {"<i8", "<i4", "|u1", *(np.dtype(column.kind).str for column in 
 
 def write(image: Image) -> Sequence[bytes]:
     """Return the chunks of a snapshot. Each is made when it is asked for."""
-    live = {name: column for table in image.tables.values() for name, column in table.columns.items()}
+    live = {**table.columns for table in image.tables.values()}
     if any(column.is_overtaken for column in live.values()):
         sometimes("a snapshot of the model is overtaken by writes")
     versioned = [column.name for column in COLUMNS if column.name in live and column.is_versioned(image.model)]

@@ -60,7 +60,7 @@ PUBLISHED: Final = (
     Spread((*_THREE, "eu-central-1", "sa-east-1") * 3, 435),
     Spread(_TEN * 3, 483),
 )
-REGIONS: Final = {region for spread in PUBLISHED for region in spread.regions}
+REGIONS: Final = {*spread.regions for spread in PUBLISHED}
 
 
 def five_messages_ms(spread: Spread, latency: Latency, rotating: bool) -> float:
@@ -138,7 +138,7 @@ class Experiment:
 
 def reproduce(seed: int, latency: Latency, published: Sequence[Spread] = PUBLISHED, turns: int = 3) -> list[Reproduction]:
     """Returns three comparisons for each spread; the module docstring describes them. `turns`: how often each member leads."""
-    return [row for spread in published for row in compare(spread, latency, seed, turns)]
+    return [*compare(spread, latency, seed, turns) for spread in published]
 
 
 def compare(spread: Spread, latency: Latency, seed: int, turns: int) -> list[Reproduction]:

@@ -188,7 +188,7 @@ def _section_rows(serving: ServingResults, limit: Limit) -> list[tuple[str, ...]
 
 def render(serving: ServingResults, conditions: Conditions, image: str) -> str:
     """Returns the section of a Markdown page. `image`: the link to the plot."""
-    rows = [row for limit in serving.limits for row in _section_rows(serving, limit)]
+    rows = [*_section_rows(serving, limit) for limit in serving.limits]
     counting = "Only fresh answers from the model count, also for latency."
     lost = _not_counted([run for run in serving.runs if run.system == OWN and run.connections])
     if lost != "0":

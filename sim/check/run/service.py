@@ -106,7 +106,7 @@ class Requests:
         def within(allowed_us: int) -> Curve:
             return Curve.best_of([Curve.of_requests(group, lambda one: is_in_time(one, allowed_us)) for group in groups])
 
-        sent = [one for group in groups for one in group]
+        sent = [*group for group in groups]
         return cls(sent, limit_us, served=within(limit_us).without(waits, clients), quick=within(SLOW_MS * 1000))
 
     def median_ms(self, is_wanted: Callable[[int], bool]) -> float | None:
@@ -188,9 +188,9 @@ class Service:
 
     def _worst(self, events: dict[str, Span]) -> PeriodJson | None:
         curves = self.writes.served, self.reads.served, Curve.of_requests(self.answers, _is_fresh)
-        falls = [fall for curve in curves for fall in curve.falls(*self.load)]
+        falls = [*curve.falls(*self.load) for curve in curves]
         if not falls:
-            slow = [fall for requests in (self.writes, self.reads) for fall in requests.quick.falls(*self.load)]
+            slow = [*requests.quick.falls(*self.load) for requests in (self.writes, self.reads)]
             falls = [(lost_us, span) for lost_us, span in slow if lost_us >= LONG_SLOW_US]
         if not falls:
             return None

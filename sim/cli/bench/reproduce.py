@@ -70,7 +70,7 @@ def run(chosen: Sequence[str], seed: int, latency: geography.Latency, picture: P
         partitions.NAME: lambda: partitions.reproduce(seed),
         regions.NAME: lambda: regions.reproduce(seed, latency),
     }
-    return [row for name in chosen for row in steps[name]()]
+    return [*steps[name]() for name in chosen]
 
 
 def show(rows: Sequence[Reproduction]) -> None:

@@ -141,7 +141,7 @@ def _finish(
     repetitions: Sequence[Repetition], problems: list[str], settings: dict[str, Any], files: Sequence[Path], as_json: bool
 ) -> NoReturn:
     """Write the files, print the result, and exit: with 1 if there is a problem, otherwise with 0."""
-    runs = [run for one in repetitions for run in one.runs]
+    runs = [*one.runs for one in repetitions]
     problems = [*problems, *(problem for one in repetitions for problem in one.problems)]
     machines = {one.machine: one.environment for one in repetitions}
     figures = Figures(runs)

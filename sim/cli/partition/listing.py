@@ -35,7 +35,7 @@ def _description(kind: type) -> str:
 
 
 def _oracles() -> dict[str, str]:
-    own = [kind for name in ("raft", "bft") for kind in subjects.protocol(name).oracles]
+    own = [*subjects.protocol(name).oracles for name in ("raft", "bft")]
     own += [SignedLog, OneValuePerSlot]  # those of a Byzantine plugin
     own += [CommittedLog, DurableCommits, KeptPromises]  # those of a crash-tolerant one
     return {kind.name: _description(kind) for kind in (*STANDARD, *own)} | {SlowLeaders.name: _description(SlowLeaders)}

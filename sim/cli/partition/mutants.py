@@ -301,7 +301,7 @@ def _position(what: str, words: Sequence[str], command: click.Command) -> int:
     """Returns the position of the argument `what` in the command line `words`. An equal word that is the value of an option is
     skipped."""
     options = [option for option in command.params if isinstance(option, click.Option)]
-    with_value = {word for option in options if not option.is_flag for word in option.opts}
+    with_value = {*option.opts for option in options if not option.is_flag}
     return next(place for place, word in enumerate(words) if word == what and words[place - 1] not in with_value)
 
 

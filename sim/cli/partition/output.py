@@ -142,7 +142,7 @@ def window(result: RunResult, around_ms: float, at_s: float | None) -> str:
 def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
     """Returns the results of a campaign as lines of text. `replays`: failing seed -> the command that replays it."""
     paragraphs = (
-        [line for part in (_activity, _walks, _reach, _conflicts, _faults, _marks, _limits) for line in part(summary)],
+        [*part(summary) for part in (_activity, _walks, _reach, _conflicts, _faults, _marks, _limits)],
         _failures(summary, replays),
         [*_kinds(summary), *_failing(summary), *_stalls(summary), *_verdict(summary)],
     )

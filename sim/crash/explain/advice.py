@@ -87,7 +87,7 @@ def find_advice(
 
 
 def _diagnoses(inquiries: Sequence[Inquiry]) -> list[Diagnosis]:
-    return [one for inquiry in inquiries for one in inquiry.diagnoses]
+    return [*inquiry.diagnoses for inquiry in inquiries]
 
 
 def _places(inquiries: Sequence[Inquiry], prints: bool) -> list[HazardPlace]:
@@ -110,7 +110,7 @@ def _extended(places: Sequence[HazardPlace], needed: Iterable[HazardPlace]) -> l
 
 def _conclude(advice: Advice, places: Sequence[HazardPlace], trial: Trial) -> None:
     """A proposed sync that was never made is dropped, because an earlier one has left nothing for it to do."""
-    made = [sync for additions in trial.additions for sync in additions.syncs]
+    made = [*additions.syncs for additions in trial.additions]
     taken = {Step(Act.ACKNOWLEDGE), Step(Act.GO_ON), *(step for additions in trial.additions for step in additions.steps)}
     if trial.doubt:
         advice.doubt = f"the experiment with added syncs proves nothing: {trial.doubt}"

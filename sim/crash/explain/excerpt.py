@@ -23,7 +23,7 @@ def calls_around(view: View, guilty: Sequence[int]) -> list[str]:
     for number, time_us in enumerate(sorted(write.acknowledged_us for write in writes), 1):
         before_call[bisect_left(calls, time_us, hi=view.calls_made, key=lambda call: call.time_us)].append(str(number))
     places = [*guilty[:_MAX_PLACES], view.calls_made]
-    shown = {number for place in places for number in range(max(place - _AROUND, 0), min(place + _AROUND, len(calls)) + 1)}
+    shown = {*range(max(place - _AROUND, 0), min(place + _AROUND, len(calls)) + 1) for place in places}
     lines = []
     for number in sorted(shown):
         if number and number - 1 not in shown:

@@ -71,7 +71,7 @@ def _has_content(history: History, file: File, descriptor: int) -> bool:
     gap_ends = [*(piece.start for piece in pieces), file.size]
     gaps = zip(gap_starts, gap_ends, strict=True)
     # Find all holes first: an allocated range counts as data as soon as the kernel has read ahead into it.
-    zeros = [found for start, end in gaps for found in data_ranges(descriptor, max(start, old_bytes), end)]
+    zeros = [*data_ranges(descriptor, max(start, old_bytes), end) for start, end in gaps]
     for start, end in (chunk for found in zeros for chunk in _chunks(*found)):
         if os.pread(descriptor, end - start, start) != bytes(end - start):
             return False

@@ -150,7 +150,7 @@ class _Child:
         self._activity.idle += self._kernel.commit()
         if self._provoker:
             self._provoker.after_run()
-        written = [position for _ in range(_IDLE_WRITE_BACKS) for position in self._kernel.write_back_some(self._look())]
+        written = [*self._kernel.write_back_some(self._look()) for _ in range(_IDLE_WRITE_BACKS)]
         if written:
             self._look()
             self._activity.idle += written + self._kernel.commit()

@@ -139,7 +139,7 @@ class View:
         self.is_blind = False
         """Any file can change without a call."""
         self._attributes_set = 0
-        self._mismatched = {file for files in history.trace.mismatches.values() for file in files}
+        self._mismatched = {*files for files in history.trace.mismatches.values()}
         self._files = {TOP: File(TOP, FileType.FOLDER)}
         for call in history.trace.before:
             file = self.names[call.name] = self._file(call)

@@ -26,7 +26,7 @@ class _Group:
 
     @property
     def diagnoses(self) -> list[Diagnosis]:
-        return [one for inquiry in self.inquiries for one in inquiry.diagnoses]
+        return [*inquiry.diagnoses for inquiry in self.inquiries]
 
 
 def causes_of(failed: Sequence[Outcome], evidence: Evidence) -> list[CrashCause]:
@@ -100,13 +100,13 @@ def _cause(group: _Group, evidence: Evidence, with_others: bool) -> CrashCause:
     relevant = mended or group.diagnoses
     if advice.other_failures:
         # The syncs have not mended everything, so the other findings are more than symptoms. The first to be found comes first.
-        relevant = [one for inquiry in evidence.inquiries if inquiry in group.inquiries for one in inquiry.diagnoses]
+        relevant = [*inquiry.diagnoses for inquiry in evidence.inquiries if inquiry in group.inquiries]
     told: dict[object, Diagnosis] = {}
     for one in relevant:
         told.setdefault(_sort_of(one), one)
     diagnoses = list(told.values())[:_SENTENCES]
     text = " ".join(one.text for one in diagnoses)
-    remedy = recipe([sync for place in group.places for sync in advice.syncs[place]])
+    remedy = recipe([*advice.syncs[place] for place in group.places])
     if remedy:
         proof = confirmation(advice, with_others)
     elif text:
@@ -140,7 +140,7 @@ def _sort_of(diagnosis: Diagnosis) -> object:
 
 
 def _source_lines(group: _Group, diagnoses: Sequence[Diagnosis], advice: Advice) -> Iterator[str]:
-    occurrences = {time_us: one for inquiry in group.inquiries for time_us, one in inquiry.occurrences.items()}
+    occurrences = {**inquiry.occurrences for inquiry in group.inquiries}
     for diagnosis in diagnoses:
         # The line of the step follows below, if a sync belongs there.
         for call in diagnosis.calls[:1] if group.places else diagnosis.calls:

@@ -62,7 +62,7 @@ class Evidence:
     interrupted: bool = False
 
     def outcomes(self) -> list[Outcome]:
-        return [outcome for run in self.runs for outcome in run.outcomes]
+        return [*run.outcomes for run in self.runs]
 
     def judged(self) -> list[Outcome]:
         return [outcome for outcome in self.outcomes() if outcome.judged]
@@ -147,8 +147,8 @@ def verdict(evidence: Evidence, failures: Sequence[CrashFailure], causes: Sequen
 
 def _unreached(evidence: Evidence) -> list[str]:
     """Unsynced data comes first. Appends and creations are left out as steps, because nearly all programs take them."""
-    reached = {place for outcome in evidence.judged() for place in outcome.reached}
-    hazards = {place: hazard for run in evidence.runs for place, hazard in run.hazards.items()}
+    reached = {*outcome.reached for outcome in evidence.judged()}
+    hazards = {**run.hazards for run in evidence.runs}
     left = [hazard for place, hazard in hazards.items() if place not in reached and place.step.act not in ADDING]
     left.sort(key=lambda hazard: hazard.place.part is Part.NAME)
     return [f"{call_in_words(hazard.change)} was not synced before {step_in_words(hazard)}" for hazard in left]

@@ -73,7 +73,7 @@ class Exploration(Assertable):
         if 2 * self.outcomes["void"] > len(self.runs):
             reasons = ["most seeds were void"]
         else:
-            in_vain = self.effective.keys() - {kind for run in self._judged() for kind in run.effective}
+            in_vain = self.effective.keys() - {*run.effective for run in self._judged()}
             reasons = [f"faults of kind {kind} took effect only in void runs" for kind in self.drawn if kind in in_vain]
         if list(self.drawn) == [CUT] and all(UNSYNCED in run.untested for run in self.runs):
             reasons.append("only power cuts were asked for, and they could only kill")
@@ -82,7 +82,7 @@ class Exploration(Assertable):
     @property
     def not_tested(self) -> list[str]:
         """A sentence for each thing that no run has tested, although a reader might think so."""
-        made = {check for run in self.runs for check in run.tested}
+        made = {*run.tested for run in self.runs}
         return [*never_tested((run.untested_causes for run in self.runs), made), *self._untested_time_outs()]
 
     def _judged(self) -> list[Outcome]:
@@ -93,7 +93,7 @@ class Exploration(Assertable):
             return
         longest_s = max(run.longest_fault_s for run in self._judged())
         yield f"Not tested: time-outs of more than {longest_s:.0f} s, because no fault lasted longer."
-        needed = sorted(set(self.replicas) - {node for run in self._judged() for node in run.served_without})
+        needed = sorted(set(self.replicas) - {*run.served_without for run in self._judged()})
         if needed and not self.knows_leader:
             yield (
                 f"Not tested: a failover from {' or '.join(needed)}, because no run showed the other nodes going on alone. Give "

@@ -27,7 +27,7 @@ def check_failovers(records: Sequence[FailoverRecord]) -> Iterator[Result]:
 
 def served_without(records: Sequence[FailoverRecord]) -> list[str]:
     """Return the nodes in whose absence the others have acknowledged writes."""
-    return sorted({node for record in records if record["successor"] is not None for node in record.get("without", ())})
+    return sorted({*record.get("without", ()) for record in records if record["successor"] is not None})
 
 
 def _check_service_of_the_rest(records: Sequence[FailoverRecord]) -> Iterator[Check | NotMade]:

@@ -51,9 +51,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     quorum = Quorum(facts, scenario, repairs=False)
     service = service_of(facts, operations, scenario)
     beyond = quorum.statement(of_cuts_alone=False)
-    damaged = sorted(
-        {node for fault in facts["faults"] if fault["kind"] == "damage" and fault[TOOK_EFFECT] for node in nodes_of(fault)}
-    )
+    damaged = sorted({*nodes_of(fault) for fault in facts["faults"] if fault["kind"] == "damage" and fault[TOOK_EFFECT]})
     if acked and 2 * len(damaged) >= len(facts["nodes"]):
         why = because("majority_damaged", nodes=damaged)
         beyond = f"Only safety was demanded, because {in_words(why)}: data may be lost, but no wrong value may be returned."
@@ -62,7 +60,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     elif acked:
         say("checking linearizability, key by key")
         results += kept.checks()
-        results += check_reads(run, [label for episode in quorum.beyond for label in episode.labels])
+        results += check_reads(run, [*episode.labels for episode in quorum.beyond])
         results += _check_course(run, scenario, kept.agreement)
         results += check_failovers(facts.get("failovers", []))
         results += _check_times(run, scenario, quorum, check_outages(outages, scenario.require) if cuts else None)

@@ -143,7 +143,7 @@ class KeptWrites:
 
     def _refusals(self) -> Iterator[Check]:
         if self._refused:
-            present = sorted({key for found in self._read.values() for key in found.refused_found})
+            present = sorted({*found.refused_found for found in self._read.values()})
             detail = f"{len(present):,} refused writes took effect, such as {present[0]}" if present else ""
             yield Check(
                 "refused_stay_out", not present, detail or f"{self._refused:,} refused writes had no effect", self._refused

@@ -104,7 +104,7 @@ def _why_blind(run: RecordedRun, operations: Sequence[Operation]) -> Reason | No
     if max(o.invoke for o in answered) < max(begins, default=0):
         return because("no_late_read")
     # A standby may refuse all reads. Any other error that never ends hides what the node would have answered.
-    refusing = {node for row in run.facts.get("adapter_errors", ()) if row["refusal"] for node in row["nodes"]}
+    refusing = {*row["nodes"] for row in run.facts.get("adapter_errors", ()) if row["refusal"]}
     for node in run.facts["nodes"]:
         errors = [o.error for o in reads if o.node == node]
         if errors and node not in refusing and not any(o.node == node for o in answered):

@@ -84,7 +84,7 @@ def _campaign(first: int) -> list[RunResult]:
 def main() -> None:
     """Choose the plans again and store them. Stores nothing if a run fails."""
     with processes(len(CAMPAIGNS)) as engine:
-        results = [result for found in engine.executor.map(_campaign, CAMPAIGNS) for result in found]
+        results = [*found for found in engine.executor.map(_campaign, CAMPAIGNS)]
     for result in results:
         if result.outcome != OK:
             sys.exit(f"a run failed: {result.oracle}: {result.text}\nIts plan:\n{plans.dumps(result.plan)}")

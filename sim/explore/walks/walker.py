@@ -449,7 +449,7 @@ class Walker:
         if not by_class:
             return
         if rng.random() < SEVERAL_OLD:
-            letters = [letter for alike in by_class for letter in self._recent(alike, count=2)]
+            letters = [*self._recent(alike, count=2) for alike in by_class]
             letters.sort(key=lambda letter: letter.sent)
         else:
             letters = self._recent(pick(rng, by_class), count=1)

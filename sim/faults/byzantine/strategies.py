@@ -524,7 +524,7 @@ class Whimsical(Strategy):
         return self._current(now).replying(message, now)
 
     def tick(self, now: int) -> list[Send]:
-        due = [sent for one in self._all for sent in one.take_due(now)]
+        due = [*one.take_due(now) for one in self._all]
         return due + self._current(now).tick(now)
 
 

@@ -144,4 +144,4 @@ def _complement(spans: Intervals) -> Intervals:
 
 def darkness(outages: Mapping[str, Intervals], names: Iterable[str]) -> Intervals:
     """Returns the intervals in which at least one of these parts is out."""
-    return merged([span for name in names for span in outages[name]])
+    return merged([*outages[name] for name in names])

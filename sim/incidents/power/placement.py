@@ -79,7 +79,7 @@ class _Failures:
     """Every set of up to `at_once` parts, smallest first. A placement is tried against all of them in one pass over the grid."""
 
     def __init__(self, grid: Grid, at_once: int) -> None:
-        self.sets = [parts for size in range(1, at_once + 1) for parts in combinations(grid.parts, size)]
+        self.sets = [*combinations(grid.parts, size) for size in range(1, at_once + 1)]
         self._fails = {name: np.array([name in parts for parts in self.sets]) for name in grid.parts}
 
     def dark(self, grid: Grid, nodes: Sequence[str]) -> NDArray[np.bool_]:

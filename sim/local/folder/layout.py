@@ -728,7 +728,7 @@ def warnings(cluster: LocalClusterFolder) -> list[str]:
         found = config_file.load(cluster.node_folder(next(with_present_members, cluster.nodes[0]).id) / CONFIG)[1]
     except config.ConfigError as error:
         raise ClusterError(str(error)) from None
-    in_memory = [warning for data in cluster.data_folders().values() for warning in data_warnings(data)]
+    in_memory = [*data_warnings(data) for data in cluster.data_folders().values()]
     return found + (data_warnings(cluster.folder) or in_memory if in_memory else [])
 
 

@@ -365,7 +365,7 @@ class NamespaceLinks:
         """Apply `verdict`, the end of an nftables rule, to all packets in these directions. Replaces an active fault with this
         label. Returns the time from which the rules are in effect."""
         wanted = list(pairs)
-        for end in [end for pair in wanted for end in pair]:
+        for end in [*pair for pair in wanted]:
             if end not in self._numbers:
                 raise ValueError(f"no link joins {end} to another; endpoints are: {', '.join(sorted(self._numbers))}")
         self.lift(label)

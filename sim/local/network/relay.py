@@ -560,7 +560,7 @@ class Relay:
         for pair in pairs:
             direction = self._directions.get(pair)
             if direction is None:
-                known = sorted({end for both in self._directions for end in both})
+                known = sorted({*both for both in self._directions})
                 raise ValueError(f"no link joins {pair[0]} to {pair[1]}; endpoints are: {', '.join(known)}")
             found.append(direction)
         return found

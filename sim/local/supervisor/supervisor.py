@@ -356,7 +356,7 @@ class Supervisor:
             domains = [name for name in named if name not in self._dark]
             if not domains:
                 raise ClusterError(f"domain {named[0]} already has no power; `restore {domain}` first")
-            nodes = [node for name in domains for node in self._nodes_of(name)]
+            nodes = [*self._nodes_of(name) for name in domains]
             seed = secrets.randbits(32) if seed is None else seed
             running = [node for node in nodes if node.process is not None]
             if trap:
@@ -419,7 +419,7 @@ class Supervisor:
         domains = [name for name in self.cluster.domains if name in self._dark] if domain == ALL else [domain]
         if not domains:
             raise ClusterError("every domain has power; nothing to restore")
-        nodes = [node for name in domains for node in self._nodes_of(name)]
+        nodes = [*self._nodes_of(name) for name in domains]
         pids: dict[str, int] = {}
         restore_times: list[int] = []
         dark_times: list[int] = []

@@ -146,7 +146,7 @@ def load(protocol: str = "raft") -> dict[str, Mutant]:
 def pick(names: Sequence[str], protocol: str = "") -> list[Mutant]:
     """Returns the mutants with these names. `protocol`: accept only mutants of this protocol; if it is empty, those of all
     protocols. A name can also be a file of the user's own (see `read_own`). Raises MutantError for an unknown name."""
-    known = {name: mutant for one in ([protocol] if protocol else PROTOCOLS) for name, mutant in load(one).items()}
+    known = {**load(one) for one in ([protocol] if protocol else PROTOCOLS)}
     chosen: list[Mutant] = []
     for name in names:
         if _OWN in name:

@@ -338,7 +338,7 @@ class _Changes:
         if world.oldest_client_epoch() < present.epoch:
             return
         self._dismissed_epoch = present.epoch
-        wanted = {name for roster in lineage.needed() for name in roster.names}
+        wanted = {*roster.names for roster in lineage.needed()}
         left = [name for name in lineage.rosters[-2].names if name not in wanted and not world.hosts[name].lost]
         working = [name for name, host in world.hosts.items() if _may_join(world, host) and name not in (*failed, *left)]
         if not left or len(working) < LEAST_NODES or self._rng.random() >= self._params["dismissals"]:
