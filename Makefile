@@ -10,7 +10,7 @@ QUICK_TESTS := $(if $(wildcard $(READY)),$(READY),.venv/.tests)
 # The targets need the project installed as a link to this folder. If pip has removed that link, or a copy or the remains of
 # one would hide it, the set-up is done again.
 SITE := .venv/lib/python*/site-packages
-COPIES := $(addprefix $(SITE)/,consensus node ridethrough sim docs/examples)
+COPIES := $(addprefix $(SITE)/,consensus node ridethrough sim)
 ifneq ($(wildcard $(COPIES)),)
   REPAIR := repair
 else ifeq ($(wildcard $(SITE)/__editable__.ridethrough-*),)

@@ -9,20 +9,11 @@ This package imports neither `node` nor `sim`, and no modules for time, I/O, thr
 time and a random number generator.
 """
 
-from typing import TYPE_CHECKING
-
-from consensus import moved as _moved
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from consensus.core import NEVER, Core, CoreView, Out, Record, Refusal, RefusalCode, Role, SnapshotMeta, encode_entry
-    from consensus.quorum import reached_by_majority
-    from consensus.wire import register
+lazy from consensus.core import NEVER, Core, CoreView, Out, Record, Refusal, RefusalCode, Role, SnapshotMeta, encode_entry
+lazy from consensus.quorum import reached_by_majority
+lazy from consensus.wire import register
 
 __all__ = [
     "NEVER", "Core", "CoreView", "Out", "Record", "Refusal", "RefusalCode", "Role", "SnapshotMeta", "encode_entry",
     "reached_by_majority", "register",
 ]  # fmt: skip
-
-export_lazily(__name__)
-_moved.install()

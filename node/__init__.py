@@ -5,18 +5,9 @@ Start with `replica/`. The modules at this level are the contracts between the p
 time.
 """
 
-from typing import TYPE_CHECKING
-
-from consensus import moved as _moved
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from node.disk import Disk
-    from node.machine import Machine, QueryError
-    from node.methods.declaration import StateMachine, command, query
-    from node.protocol import Consistency
+lazy from node.disk import Disk
+lazy from node.machine import Machine, QueryError
+lazy from node.methods.declaration import StateMachine, command, query
+lazy from node.protocol import Consistency
 
 __all__ = ["Consistency", "Disk", "Machine", "QueryError", "StateMachine", "command", "query"]
-
-export_lazily(__name__)
-_moved.install()

@@ -1,12 +1,11 @@
-"""Imports from the packages behind `ridethrough`. Their names are common ones, so a user's file may hide one of them."""
+"""Checks the packages behind `ridethrough`. Their names are common ones, so a user's file may hide one of them."""
 
 import sys
-from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-KNOWN_BY: Final = {"consensus": "lazy_exports.py", "node": "hash_tree.py", "sim": "invocation.py"}
+KNOWN_BY: Final = {"consensus": "nesting.py", "node": "hash_tree.py", "sim": "invocation.py"}
 """Package -> a file that tells it from a user's package of that name. Each package needs those before it."""
 
 
@@ -34,13 +33,3 @@ def _place(name: str) -> Path | None:
         return None
     places = [*(spec.submodule_search_locations or ()), spec.origin]
     return Path(places[0]) if places[0] else None
-
-
-def import_name(file: str, name: str) -> object:
-    """Returns what a source file imports as `name`, also if it does so only for type checkers. Raises HiddenPackage."""
-    require("consensus")
-    from consensus.lazy_exports import imports_of
-
-    module, original = imports_of(file)[name]
-    require(module.partition(".")[0])
-    return getattr(import_module(module), original)

@@ -9,6 +9,6 @@ from ridethrough._packages import require
 
 require("node")
 
-from node.kv import append, cas, get, put, text_of, value_of  # noqa: E402
+from node.kv import append, cas, get, put, text_of, value_of
 
 __all__ = ["append", "cas", "get", "put", "text_of", "value_of"]

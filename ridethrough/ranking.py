@@ -4,6 +4,6 @@ from ridethrough._packages import require
 
 require("node")
 
-from node.ranking import commands, queries, warm  # noqa: E402
+from node.ranking import commands, queries, warm
 
 __all__ = ["commands", "queries", "warm"]

@@ -4,6 +4,7 @@ from ridethrough._packages import require
 
 require("sim")
 
-from sim.explore.strategies import WorldMachine, faults, plans, run, schedules  # noqa: E402
+# Lazy, because `help(ridethrough)` imports this module, also where Hypothesis is missing.
+lazy from sim.explore.strategies import WorldMachine, faults, plans, run, schedules
 
 __all__ = ["WorldMachine", "faults", "plans", "run", "schedules"]

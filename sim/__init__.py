@@ -4,7 +4,3 @@ A scenario (`scenario/`) describes an experiment. `drill/` runs it on a simulate
 (`local/`), checks the run (`check/`) and writes a report (`report/`). `explore/` runs thousands of random simulations. `cores.py`
 drives protocol cores without nodes. docs/explanation/architecture.md has the whole tree.
 """
-
-from consensus import moved as _moved
-
-_moved.install()

@@ -84,8 +84,7 @@ def runnable(
     """Returns a message in which each command in backquotes, such as `ridethrough drill list`, begins as `command` says.
 
     `cluster_commands`: commands of the tool `cluster` that may also stand alone, such as `status`. They get `options` at their
-    end, unless they have the first of these already. `model_commands`: the same for the tool `model`. Their old spelling,
-    with `cluster`, is replaced.
+    end, unless they have the first of these already. `model_commands`: the same for the tool `model`.
 
     Backquotes in quoted values, in the arguments of this process and in `options` are the user's, and stay as they are."""
     for given in (*sys.argv[1:], *options):
@@ -100,7 +99,7 @@ def runnable(
         more = f" {join(options)}" if options and options[0] not in rest.split() else ""
         if tool in (None, "cluster") and word in cluster_commands:
             return f"`{command('cluster')} {word}{rest}{more}`"
-        if tool in (None, "cluster", "model") and word in model_commands:
+        if tool in (None, "model") and word in model_commands:
             return f"`{command('model')} {word}{rest}{more}`"
         return found[0] if tool is None else f"`{command(tool)} {word}{rest}`"
 

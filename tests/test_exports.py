@@ -1,20 +1,22 @@
-"""Pins the public API. A name may be added here, and never removed."""
+"""The public API: the front door `ridethrough`, its page, and the names that the packages behind it export."""
 
 import ast
 import importlib
+import pkgutil
 import re
 import subprocess
 import sys
+import textwrap
 from operator import attrgetter
 from pathlib import Path
 
 import pytest
 
 import ridethrough
-from consensus import moved
 
 ROOT = Path(__file__).parents[1]
-PUBLIC = {
+MODULES = ("kv", "ranking", "strategies", "systems")
+OF_PACKAGES = {
     "consensus": "Core CoreView NEVER Out Record Refusal RefusalCode Role SnapshotMeta encode_entry reached_by_majority register",
     "node": "Consistency Disk Machine QueryError StateMachine command query",
     "node.io.client": (
@@ -22,6 +24,7 @@ PUBLIC = {
         "Overloaded QueryFailed Ranking SessionLost Settings Signing SyncClient SyncFeed decode_result encode_call open_client "
         "open_feed"
     ),
+    "node.io.config": "Member TlsFiles",
     "node.kv": "KvMachine append cas get put text_of value_of",
     "node.ranking": "ModelSettings RankingMachine RankingSettings commands queries warm",
     "sim.check": "Operation audit_folders check_history load_history read_history",
@@ -31,81 +34,162 @@ PUBLIC = {
     "sim.explore.strategies": "WorldMachine faults plans run schedules",
     "sim.faults": "Fault Params Theme Topology",
     "sim.grid": "GridResult run_grid",
-    "sim.local": "ClusterError ClusterStatus LocalCluster WaitTimeout",
+    "sim.local": "ClusterError ClusterStatus layout",
     "sim.report": "export read_verdict",
     "sim.scenario": "Scenario ScenarioError load",
     "sim.script": "InvariantViolated LocalCluster Verification VirtualCluster WaitTimeout",
     "sim.systems": "Node Refused System",
-    "sim.virtual": (
-        "ActiveFault Course Host Kind MachineSubject Oracle Plan ProtocolSubject Running TURN TURN_US UNTIL_THE_END World"
-    ),
+    "sim.virtual": "ActiveFault Course Host Kind MachineSubject Oracle Plan ProtocolSubject TURN_US UNTIL_THE_END World",
 }
-OF_MODULES = {
-    "consensus.core": "EntryKind entry_position",
-    "consensus.marks": "sometimes",
-    "consensus.quorum": "has_majority",
-    "consensus.seat": "ForkError Seat",
-    "sim.faults.byzantine.base": "ByzantineContext ByzantineStrategy",
+IN_THE_LAST_MANUAL = {
+    "sim.drill.run": "run",
+    "sim.explore.exhaust.scopes": "Disk Scope",
+    "sim.local": "layout",
+    "sim.systems.postgres": "Postgres",
+    "sim.systems.system": "Command Node TIMEOUT_S version_of",
+    "sim.systems.valkey": "Valkey server_program",
+    "sim.workload.synthetic": "synthetic",
 }
-"""Public names that only `ridethrough` exports, by the module that defines them."""
+"""What the code in the guides and examples of the last release imports from behind the front door, and today's does not."""
 PAGE = (ROOT / "docs/reference/python-api.md").read_text()
-LISTED = [
-    (name, package, original or name.rpartition(".")[2])
-    for names, package in re.findall(r"^\| (`.*?) \|.*\| `([\w.]+)` \|$", PAGE, re.M)
-    for name, original in re.findall(r"`([\w.]+)`(?: \(`(\w+)`\))?", names)
-]
-"""(name in `ridethrough`, package with the code, name there), as the reference has them."""
 
 
-@pytest.mark.parametrize("package", PUBLIC)
+def listed(text):
+    """Returns the names in the first column of the tables of names."""
+    tables = re.findall(r"^\| names \| purpose \|\n(?:\|.*\n)+", text, re.M)
+    cells = [cell for table in tables for cell in re.findall(r"^\| (`.*?) \|", table, re.M)]
+    return re.findall(r"`([\w.]+)`", " ".join(cells))
+
+
+def python(program):
+    line = [sys.executable, "-c", textwrap.dedent(program)]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_the_page_lists_each_name_of_the_front_door_once():
+    in_modules = [f"{module}.{name}" for module in MODULES for name in getattr(ridethrough, module).__all__]
+
+    assert sorted([*listed(PAGE), "__version__"]) == sorted([*ridethrough.__all__, *in_modules])
+    assert [name for name in listed(PAGE) if attrgetter(name)(ridethrough) is None] == []
+
+
+def test_the_front_door_has_no_other_names():
+    names = {name for name in dir(ridethrough) if not name.startswith("_")} - {"pytest_plugin"}
+
+    assert names | {"__version__"} == {*ridethrough.__all__, *MODULES}
+
+
+def test_a_newcomer_sees_about_twenty_names_first():
+    first_section = PAGE.split("\n## ")[1]
+
+    assert 15 <= len(listed(first_section)) <= 25
+
+
+@pytest.mark.parametrize("package", OF_PACKAGES)
 def test_a_package_exports_its_public_names(package):
     module = importlib.import_module(package)
-    assert sorted(module.__all__) == PUBLIC[package].split()
+
+    assert sorted(module.__all__) == OF_PACKAGES[package].split()
     assert all(getattr(module, name) is not None and name in dir(module) for name in module.__all__)
 
 
-def test_the_reference_lists_exactly_the_public_names():
-    listed = {}
-    for _, package, original in LISTED:
-        listed.setdefault(package, []).append(original)
-    assert {package: " ".join(sorted(names)) for package, names in listed.items()} == PUBLIC | OF_MODULES
+@pytest.mark.parametrize("module", IN_THE_LAST_MANUAL)
+def test_the_imports_of_the_last_manual_work(module):
+    assert [name for name in IN_THE_LAST_MANUAL[module].split() if not hasattr(importlib.import_module(module), name)] == []
 
 
-def test_the_front_door_has_exactly_the_listed_names_and_they_are_the_objects_of_the_packages():
-    for name, package, original in LISTED:
-        assert attrgetter(name)(ridethrough) is getattr(importlib.import_module(package), original), name
-    in_modules = [
-        f"{module}.{name}" for module in ("kv", "ranking", "strategies") for name in getattr(ridethrough, module).__all__
-    ]
-    assert {*ridethrough.__all__, *in_modules} == {"__version__", *(name for name, _, _ in LISTED)}
-    assert set(ridethrough.__all__) <= set(dir(ridethrough))
-    assert not hasattr(ridethrough, "Nothing")
-
-
-def test_the_documentation_imports_public_names_from_the_front_door():
-    public = {(package, original) for _, package, original in LISTED}
-    files = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("docs/**/*.py"), *ROOT.glob("sim/examples/*.py")]
+def test_no_lazy_name_of_a_package_is_that_of_one_of_its_modules():
+    """Importing the module would replace the name, so its meaning would depend on the order of imports."""
+    files = [file for top in ("consensus", "node", "sim") for file in (ROOT / top).rglob("__init__.py")]
     for file in files:
-        for package, names in re.findall(r"from ([\w.]+) import ([\w, ]+)", file.read_text()):
-            assert not public & {(package, name) for name in names.split(", ")}, file
+        imports = [one for one in ast.parse(file.read_text()).body if isinstance(one, ast.ImportFrom) and one.is_lazy]
+        names = {alias.asname or alias.name for one in imports for alias in one.names}
 
-
-@pytest.mark.medium
-@pytest.mark.simulation
-def test_the_project_itself_uses_no_old_path():
-    old = []
-    for path in (
-        path for folder in ("consensus", "node", "ridethrough", "sim", "docs") for path in (ROOT / folder).rglob("*.py")
-    ):
-        modules = [one.module for one in ast.walk(ast.parse(path.read_text())) if isinstance(one, ast.ImportFrom)]
-        old += [f"{path}: {module}" for module in modules if moved.current(module) != module]
-    assert old == []
+        assert names & {module.name for module in pkgutil.iter_modules([file.parent])} == set(), file
 
 
 @pytest.mark.process
 def test_importing_a_package_does_not_import_the_simulator():
     """Compiled modules and mutants are chosen later."""
-    program = "import sys, ridethrough, sim.check, sim.drill, sim.explore, sim.faults, sim.virtual; print(*sys.modules)"
-    loaded = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True).stdout.split()
+    packages = ", ".join(sorted(OF_PACKAGES.keys() - {"node.kv", "node.ranking", "sim.explore.strategies"}))
+
+    loaded = python(f"import sys, ridethrough, {packages}; print(*sys.modules)").split()
+
     assert "sim.virtual" in loaded
     assert not {"sim.virtual.world", "consensus.core", "numpy"} & set(loaded)
+
+
+@pytest.mark.process
+def test_a_name_of_the_front_door_loads_only_what_it_needs():
+    loaded = python("import sys; from ridethrough import SyncFeed, kv; print(*sys.modules)").split()
+
+    assert "node.io.client.sync_feed" in loaded
+    assert not {"sim", "numpy"} & set(loaded)
+
+
+@pytest.mark.process
+def test_the_help_of_the_front_door_needs_no_optional_package():
+    printed = python("""
+        import sys
+        sys.modules.update(dict.fromkeys(["hypothesis", "pg8000", "redis"]))
+        import ridethrough
+        help(ridethrough)
+    """)
+
+    assert "class LocalCluster" in printed
+
+
+@pytest.mark.process
+def test_threads_that_begin_to_use_names_at_once_all_get_them():
+    printed = python("""
+        import threading
+        from concurrent.futures import ThreadPoolExecutor
+        import ridethrough
+
+        names = ["SyncFeed", "SyncFeed", "SyncClient", "Consistency", "Core", "Plan", "Plan", "KvMachine"]
+        together = threading.Barrier(len(names))
+
+        def use(name):
+            together.wait()
+            return getattr(ridethrough, name).__name__
+
+        with ThreadPoolExecutor(len(names)) as threads:
+            print(list(threads.map(use, names)) == names)
+    """)
+
+    assert printed == "True\n"
+
+
+@pytest.mark.process
+def test_a_forked_child_gets_a_name_while_a_thread_of_its_parent_is_loading_another():
+    printed = python("""
+        import os, signal, sys, threading
+        import ridethrough
+
+        loading, forked = threading.Event(), threading.Event()
+
+        class Waiting:
+            def find_spec(self, name, path, target=None):
+                return importlib.util.spec_from_loader(name, self) if name == "sim.faults.themes" else None
+            def create_module(self, spec):
+                return None
+            def exec_module(self, module):
+                loading.set()
+                forked.wait()
+                module.Theme = object
+
+        import importlib.util
+        sys.meta_path.insert(0, Waiting())
+        threading.Thread(target=lambda: ridethrough.Theme, daemon=True).start()
+        loading.wait()
+        if os.fork() == 0:
+            signal.alarm(60)  # a child that hangs must not outlive the test
+            print(ridethrough.Consistency.__name__, flush=True)
+            os._exit(0)
+        forked.set()
+        os.wait()
+    """)
+
+    assert printed == "Consistency\n"

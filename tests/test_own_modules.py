@@ -1,14 +1,12 @@
 """A user's project may have modules with the names of our top-level packages, or a `docs` of its own."""
 
 import os
-import pickle
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from consensus.moved import MOVED_EXAMPLES
 from node.io.config import plugins
 
 pytestmark = pytest.mark.process
@@ -50,16 +48,21 @@ def test_pytest_runs_the_users_modules_and_only_our_fixture_says_what_hides_it(l
     assert "hides Ridethrough's package 'consensus'" in printed
 
 
-def test_the_pytest_plugin_has_its_old_name(tmp_path):
-    write(tmp_path, {"test_user.py": "def test_fixture(make_local_cluster):\n    assert callable(make_local_cluster)"})
-    assert "1 passed" in python(tmp_path, "-m", "pytest", "-W", "error", "-p", "sim.local.pytest_plugin")
-
-
 @pytest.mark.parametrize("name", OURS)
 def test_an_import_names_the_file_that_hides_a_package_and_does_not_run_it(name, tmp_path):
     write(tmp_path, {f"{name}.py": "raise SystemExit(7)"})
     printed = python(tmp_path, "-c", "from ridethrough import LocalCluster", code=1)
     assert f"{tmp_path / name}.py hides Ridethrough's package {name!r}, which has the same name; rename it" in printed
+
+
+@pytest.mark.parametrize("line", ["ridethrough.Core", "ridethrough.kv", "ridethrough.systems", "from ridethrough import Feed"])
+def test_a_package_is_checked_when_a_name_is_used_and_not_before(line, tmp_path):
+    """pytest imports `ridethrough` before it puts the user's folder on the path."""
+    write(tmp_path, {"later/consensus.py": "raise SystemExit(7)"})
+
+    printed = python(tmp_path, "-c", f"import sys, ridethrough; sys.path.insert(0, 'later'); {line}", code=1)
+
+    assert "consensus.py hides Ridethrough's package 'consensus'" in printed
 
 
 def test_a_name_that_needs_no_hidden_package_is_imported(tmp_path):
@@ -98,14 +101,8 @@ def test_a_plugin_is_told_that_our_package_hides_its_module(own, source, spec, t
     )
 
 
-def test_the_examples_have_their_old_names_before_any_of_our_packages_is_imported(tmp_path):
-    assert {path.stem for path in ROOT.glob("docs/examples/*.py")} == {old.rpartition(".")[2] for old in MOVED_EXAMPLES}
-    python(tmp_path, "-c", "import docs.examples.paxos as old, sim.examples.paxos as new; assert old is new")
-    assert pickle.loads(b"cdocs.examples.bank\nBank\n.") is plugins.load("sim.examples.bank:Bank", "machine")
-
-
 @pytest.mark.parametrize("own", ["docs.py", "docs/conf.py", "docs/__init__.py", "docs/examples/__init__.py"])
-def test_the_users_docs_hides_no_example_and_none_is_sent_to_workers(own, tmp_path):
+def test_the_users_docs_hides_no_example_that_a_stored_file_names_and_none_is_sent_to_workers(own, tmp_path):
     write(tmp_path, {own: ""})
     program = """
 from node.io.config import plugins
@@ -115,8 +112,6 @@ as_on_a_new_worker = sources.fingerprint(names)
 assert plugins.load("docs.examples.bank:Bank", "machine").__module__ == "sim.examples.bank"
 assert own_code.collect(names) == {} and sources.fingerprint(names) == as_on_a_new_worker
 """
-    if own != "docs.py":  # Python looks for no module in a module
-        program += "from docs.examples.fixed_leader import FixedLeader"
     python(tmp_path, "-c", program)
 
 

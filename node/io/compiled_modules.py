@@ -14,9 +14,8 @@ from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Final
+from typing import Final
 
-from consensus.moved import add_old_names
 from node.installation import COMPILED_FOLDER
 from node.io.documents import read_toml
 
@@ -24,12 +23,6 @@ INTERPRETED: Final = "--interpreted"
 """The option of a node that keeps it from using compiled modules."""
 _SUFFIX: Final = importlib.machinery.EXTENSION_SUFFIXES[0]
 """Names the version of Python, the processor and the C library, so the files for other ones are not found."""
-
-
-class _Loader(importlib.machinery.ExtensionFileLoader):
-    def exec_module(self, module: ModuleType) -> None:
-        super().exec_module(module)
-        add_old_names()
 
 
 class NativeFinder(importlib.abc.MetaPathFinder):
@@ -48,7 +41,7 @@ class NativeFinder(importlib.abc.MetaPathFinder):
         found = self.files.get(fullname)
         if found is None:
             return None
-        loader: Any = _Loader(fullname, found)
+        loader = importlib.machinery.ExtensionFileLoader(fullname, found)
         return importlib.util.spec_from_file_location(fullname, found, loader=loader)
 
 

@@ -34,19 +34,13 @@ numpy, and making one loads the compiled arithmetic. This package may import `co
 """
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
-from consensus.lazy_exports import export_lazily
 from node.ranking import commands, queries
 from node.ranking.compiling.groups import Group
 from node.ranking.settings import ModelSettings, RankingSettings
-
-if TYPE_CHECKING:
-    from node.ranking.machine import RankingMachine
+lazy from node.ranking.machine import RankingMachine
 
 __all__ = ["ModelSettings", "RankingMachine", "RankingSettings", "commands", "queries", "warm"]
-
-export_lazily(__name__)
 
 
 def warm(say: Callable[[str], None] | None = None, groups: Iterable[Group] = tuple(Group)) -> None:

@@ -40,7 +40,7 @@ import msgpack
 from consensus.wire import SMALL, unpack_arrays
 from node.encoded import RankingCommand
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
-from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, RULES, STEADY_FORGETTING, ModelSettings, RankingSettings
+from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, RULES, STEADY_FORGETTING, ModelSettings
 
 FORMAT: Final = 8
 """Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, version 4 model 3,
@@ -408,10 +408,10 @@ class UnknownToModel1(CommandError):
     """A malformed command that is of no kind of model 1. Model 1 answers it with UNKNOWN_KIND."""
 
 
-def decode(command: bytes, settings: RankingSettings | None = None) -> list[Any]:
+def decode(command: bytes) -> list[Any]:
     """Return [kind, *fields] of a command. The name of a table is replaced by its `Table`, and ids by the form in which they are
     stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected, model, name -> value of what else it names].
-    Raises CommandError if it is malformed. `settings` is ignored; callers of earlier releases pass it."""
+    Raises CommandError if it is malformed."""
     fields = _unpack(command)
     if type(fields) is not list or not fields or type(fields[0]) is not int or fields[0] not in _FIELDS:
         raise UnknownToModel1(_HOW_TO_SWITCH)

@@ -3,16 +3,9 @@
 Start with `run/all_checks.py`, which runs all of them and combines their results. `verdict.py` defines that result.
 """
 
-from typing import TYPE_CHECKING
-
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from sim.check.any_history import check_history
-    from sim.check.audit.audit import audit_folders
-    from sim.check.formats import load as load_history
-    from sim.check.history import Operation, read_history
+lazy from sim.check.any_history import check_history
+lazy from sim.check.audit.audit import audit_folders
+lazy from sim.check.formats import load as load_history
+lazy from sim.check.history import Operation, read_history
 
 __all__ = ["Operation", "audit_folders", "check_history", "load_history", "read_history"]
-
-export_lazily(__name__)

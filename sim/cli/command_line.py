@@ -144,10 +144,10 @@ def print_json_error(text: str, exit_code: int, **more: object) -> None:
     echo(json.dumps({"error": text, "exit_code": exit_code, **more}))
 
 
-def exit_with_error(prefix: str, exit_code: int, text: str, as_json: bool, **more: object) -> NoReturn:
+def exit_with_error(prefix: str, exit_code: int, text: str, as_json: bool) -> NoReturn:
     """Print an error on standard error, with `as_json` also as a JSON object on standard output, and exit."""
     if as_json:
-        print_json_error(text, exit_code, **more)
+        print_json_error(text, exit_code)
     echo(f"{prefix}: {text}", err=True)
     sys.exit(exit_code)
 

@@ -65,28 +65,24 @@ def stand_in(entry: Entry) -> click.Command | None:
 class TaskGroup(click.Group):
     """A group whose commands are given by a table."""
 
-    def __init__(
-        self, *args: Any, sections: Sections, aliases: Iterable[Entry] = (), linux_only: Iterable[str] = (), **more: Any
-    ) -> None:
-        """`aliases`: commands that a release had in this group. They work, but help and completion do not offer them.
-        `linux_only`: the commands that always work with real processes. Other systems get only their help."""
+    def __init__(self, *args: Any, sections: Sections, linux_only: Iterable[str] = (), **more: Any) -> None:
+        """`linux_only`: the commands that always work with real processes. Other systems get only their help."""
         super().__init__(*args, **more)
         self.sections = sections
         self._linux_only = frozenset(linux_only)
         self._listed = entries(sections)
-        self._accepted = self._listed | {entry.name: entry for entry in aliases}
         # For a misspelt command, click suggests one of these names.
         self.commands = dict.fromkeys(self._listed)  # type: ignore[assignment]
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return list(self._accepted)
+        return list(self._listed)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in self._accepted:
+        if cmd_name not in self._listed:
             return None
-        if refusing := stand_in(self._accepted[cmd_name]):
+        if refusing := stand_in(self._listed[cmd_name]):
             return refusing
-        found = vars(importlib.import_module(self._accepted[cmd_name].module)).values()
+        found = vars(importlib.import_module(self._listed[cmd_name].module)).values()
         return next(one for one in found if isinstance(one, click.Command) and one.name == cmd_name)
 
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:

@@ -1,4 +1,4 @@
-"""The commands of `ridethrough model`. `ridethrough cluster` needs the list, too: for its aliases, and for its hints."""
+"""The commands of `ridethrough model`. `ridethrough cluster` needs the list, too, for its hints."""
 
 from typing import Final
 

@@ -6,21 +6,14 @@ then. The *subject* is what is tested: a `System`, or two shell commands.
 """
 
 import sys
-from typing import TYPE_CHECKING
 
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from sim.crash.errors import CrashTestError
-    from sim.crash.report.result import CrashResult
-    from sim.crash.run import run_crash_test
+lazy from sim.crash.errors import CrashTestError
+lazy from sim.crash.report.result import CrashResult
+lazy from sim.crash.run import run_crash_test
 
 __all__ = ["CrashResult", "CrashTestError", "run_crash_test"]
 
-export_lazily(__name__)
-
 if sys.platform == "win32":
-    from sim.crash.errors import CrashTestError
     from sim.linux import stand_in
 
     CrashResult = stand_in("CrashResult", CrashTestError)

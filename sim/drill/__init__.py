@@ -6,14 +6,7 @@ for another program. `world.py` says what a drill may ask of the world in which 
 it records.
 """
 
-from typing import TYPE_CHECKING
-
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from sim.drill.run import DrillResult, run_drill
-    from sim.scenario.scenario import ScenarioError
+lazy from sim.drill.run import DrillResult, run_drill
+lazy from sim.scenario.scenario import ScenarioError
 
 __all__ = ["DrillResult", "ScenarioError", "run_drill"]
-
-export_lazily(__name__)

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from node.limits import DEFAULT, Limits
-from node.ranking import RankingMachine, RankingSettings, commands
+from node.ranking import RankingMachine, commands
 from node.state.state import ReplicatedState
 from sim.check.audit.audit import ArchivedLog
 from sim.check.verdict import Quality
@@ -44,7 +44,7 @@ class Replays:
         self._lessons: list[Lesson] = []
         self._settings: list[bytes] = []
         for command in machine.commands:
-            kind, *fields = commands.decode(command, RankingSettings())
+            kind, *fields = commands.decode(command)
             self._lessons.append((list(zip(*fields[:2], strict=True)) if kind == commands.Kind.OBSERVE else [], command))
             if kind == commands.Kind.CONFIGURE:
                 self._settings.append(command)

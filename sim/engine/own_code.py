@@ -13,7 +13,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from sim.engine.sources import PACKAGES, EngineError, is_our_example
+from sim.engine.sources import PACKAGES, EngineError
 
 
 @dataclass(slots=True, frozen=True)
@@ -42,7 +42,7 @@ def collect(names: Sequence[str]) -> dict[str, Module]:
         if top not in named and _is_library(top):
             continue
         spec = _find(name)
-        if spec is None or is_our_example(name, spec):
+        if spec is None:
             continue
         if spec.origin is not None and not (spec.origin.endswith(".py") and os.path.isfile(spec.origin)):
             continue

@@ -5,11 +5,8 @@ import hashlib
 import importlib.util
 import platform
 from collections.abc import Sequence
-from importlib.machinery import ModuleSpec
-from pathlib import Path
 from typing import Final
 
-from consensus.moved import MOVED_EXAMPLES
 from sim.installation import ROOT
 
 PACKAGES: Final = ("consensus", "node", "ridethrough", "sim")
@@ -36,13 +33,6 @@ class OtherSources(Exception):
     """A worker runs different code than the main process."""
 
 
-def is_our_example(name: str, spec: ModuleSpec) -> bool:
-    """Whether a module is one of `sim.examples` under its old name. Every worker has it, so it is not the user's code."""
-    if name not in MOVED_EXAMPLES or spec.origin is None:
-        return False
-    return Path(spec.origin).resolve().parent in (ROOT / "docs" / "examples", ROOT / "sim" / "examples")
-
-
 def fingerprint(modules: Sequence[str] = ()) -> str:
     """Returns a hash of the Python version, the project's packages and these additional modules. Modules that cannot be found
     count as empty."""
@@ -51,8 +41,6 @@ def fingerprint(modules: Sequence[str] = ()) -> str:
         try:
             spec = importlib.util.find_spec(name)
         except ImportError, ValueError:
-            spec = None
-        if spec is not None and is_our_example(name, spec):
             spec = None
         source = b""
         # Ask the loader, because a module that was sent to a worker has no file there.

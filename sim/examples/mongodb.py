@@ -11,8 +11,8 @@ from pymongo import MongoClient
 from pymongo.errors import NotPrimaryError, OperationFailure
 from pymongo.read_concern import ReadConcern
 
-from ridethrough import Refused, System
-from sim.systems.system import TIMEOUT_S, Command, Node, version_of
+from ridethrough import Refused, System, SystemNode
+from ridethrough.systems import TIMEOUT_S, Command, version_of
 
 REPLICA_SET: Final = "drill"
 _ALREADY_INITIALIZED: Final = 23
@@ -37,13 +37,13 @@ class WriteOne(System):
     def version(self) -> str:
         return version_of("mongod")
 
-    def command(self, node: Node, cluster: Sequence[Node]) -> Command:
+    def command(self, node: SystemNode, cluster: Sequence[SystemNode]) -> Command:
         return [
             "mongod", "--replSet", REPLICA_SET, "--bind_ip", node.host, "--port", node.port, "--dbpath", node.data,
             "--nounixsocket", "--quiet", "--oplogSize", 64, "--wiredTigerCacheSizeGB", "0.25",
         ]  # fmt: skip
 
-    def connect(self, node: Node) -> _Client:
+    def connect(self, node: SystemNode) -> _Client:
         # By default the library would look for the primary, and repeat requests. A drill's client must stay with its node.
         client: _Client = MongoClient(
             node.host, node.port, directConnection=True, retryWrites=False, retryReads=False, w=self.write_concern,
@@ -57,7 +57,7 @@ class WriteOne(System):
             raise
         return client
 
-    def create(self, connection: _Client, cluster: Sequence[Node]) -> None:
+    def create(self, connection: _Client, cluster: Sequence[SystemNode]) -> None:
         members = [{"_id": node.number, "host": f"{node.host}:{node.port}"} for node in cluster]
         try:
             connection.admin.command("replSetInitiate", {"_id": REPLICA_SET, "members": members})

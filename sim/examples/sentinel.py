@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from sim.systems.system import Command, Node
-from sim.systems.valkey import Valkey, server_program
+from ridethrough import SystemNode
+from ridethrough.systems import Command, Valkey, server_program
 
 GROUP: Final = "drill"
 """The name under which the sentinels know the primary and its replicas."""
@@ -27,7 +27,7 @@ class Sentinel(Valkey):
     linearizable = False
     reads_own_copy = True
 
-    def command(self, node: Node, cluster: Sequence[Node]) -> Command:
+    def command(self, node: SystemNode, cluster: Sequence[SystemNode]) -> Command:
         server, sentinel = node.config / "server.conf", node.config / "sentinel.conf"
         # Both programs note in their files who the primary is. A restart must not undo that.
         if not server.exists():
@@ -39,7 +39,7 @@ class Sentinel(Valkey):
             sentinel.write_text(f"{listen}port {node.ports[1]}\n{monitor}", encoding="utf-8")
         return ["bash", "-c", _RUN_BOTH, server_program(), server, sentinel]
 
-    def create(self, connection: Any, cluster: Sequence[Node]) -> None:
+    def create(self, connection: Any, cluster: Sequence[SystemNode]) -> None:
         """Wait until each sentinel has found all other nodes. Before that, they could not fail over."""
         for node in cluster:
             sentinel: Any = self.connect(replace(node, ports=node.ports[1:]))

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from pg8000.native import Connection
 
-from sim.systems.postgres import Postgres
-from sim.systems.system import Command, Node
+from ridethrough import SystemNode
+from ridethrough.systems import Command, Postgres
 
 _OPERATOR: Final = (
     "CREATE ROLE operator LOGIN REPLICATION; GRANT EXECUTE ON FUNCTION pg_promote, pg_reload_conf TO operator; "
@@ -30,10 +30,10 @@ class AsyncStandbys(Postgres):
     access = f"{Postgres.access}host postgres,replication operator all trust\n"
     schema = f"{Postgres.schema}; {_OPERATOR}"
 
-    def install(self, node: Node, cluster: Sequence[Node]) -> Sequence[Command]:
+    def install(self, node: SystemNode, cluster: Sequence[SystemNode]) -> Sequence[Command]:
         return super().install(node, cluster) if node == cluster[0] else ()
 
-    def follow(self, node: Node, leader: Node, cluster: Sequence[Node]) -> Sequence[Command]:
+    def follow(self, node: SystemNode, leader: SystemNode, cluster: Sequence[SystemNode]) -> Sequence[Command]:
         data = node.data / "postgres"
         backup = self.program("pg_basebackup")
         return [
@@ -44,7 +44,7 @@ class AsyncStandbys(Postgres):
     def leads(self, connection: Any) -> bool:
         return not connection.run("SELECT pg_is_in_recovery()")[0][0]
 
-    def promote(self, survivors: Sequence[Node], cluster: Sequence[Node]) -> Node:
+    def promote(self, survivors: Sequence[SystemNode], cluster: Sequence[SystemNode]) -> SystemNode:
         # A standby that has more of the log than the new primary could not follow it.
         leader = max(survivors, key=lambda node: self._operate(node, "SELECT pg_last_wal_receive_lsn() - '0/0'") or 0)
         if not self._operate(leader, f"SELECT pg_promote(true, {_PROMOTE_S})"):
@@ -55,12 +55,12 @@ class AsyncStandbys(Postgres):
                 self._operate(node, "SELECT pg_reload_conf()")
         return leader
 
-    def _operate(self, node: Node, statement: str) -> Any:
+    def _operate(self, node: SystemNode, statement: str) -> Any:
         """Run a statement as the operator, and return its value if it has one."""
         with Connection("operator", node.host, "postgres", node.port, ssl_context=False, timeout=_PROMOTE_S + 5) as connection:
             rows = connection.run(statement)
         return rows[0][0] if rows else None
 
 
-def _address(node: Node) -> str:
+def _address(node: SystemNode) -> str:
     return f"host={node.host} port={node.port} user=operator"

@@ -3,13 +3,6 @@
 Start with `campaign.py` and `worker.py`. `swarm.py` draws the plan of a seed.
 """
 
-from typing import TYPE_CHECKING
-
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from sim.explore.campaign import CampaignResult, Failure, run_campaign
+lazy from sim.explore.campaign import CampaignResult, Failure, run_campaign
 
 __all__ = ["CampaignResult", "Failure", "run_campaign"]
-
-export_lazily(__name__)

@@ -107,7 +107,7 @@ def run(
     with the progress several times a second, `record` with the result of each seed in the summary, in the order of the seeds.
     After a KeyboardInterrupt, or if a worker process dies, the summary covers the seeds that have finished.
 
-    Raises EngineError or OtherSources if a worker cannot run the code of this process, and SubjectError or FaultError if the
+    Raises EngineError or OtherSources if a worker cannot run the code of this process, and PluginError or FaultError if the
     request is invalid."""
     running = _RunningCampaign(campaign, engine, watch, record)
     try:
@@ -322,7 +322,7 @@ def run_campaign(
     `seeds` may also be the seeds themselves, such as `range(100, 200)`. Give your own protocol, machine, oracle, theme or fault
     itself, or name it as `module:Name`. `progress` is called several times a second.
 
-    A failed seed is a result, not an exception. Raises FaultError or SubjectError for bad input, and EngineError if the workers
+    A failed seed is a result, not an exception. Raises FaultError or PluginError for bad input, and EngineError if the workers
     cannot be reached or one dies."""
     first, seeds, listed = _seeds(first, seeds)
     nodes = None if nodes is None else whole_number(nodes, "nodes", 1, MAX_NODES, FaultError)

@@ -104,7 +104,7 @@ def plan_line(request: Request, path: Path) -> str:
 
 
 def replay(request: Request, plan: Plan, command: str) -> TracedRun:
-    """Run a plan with a trace. The run is abandoned if it takes too long. Raises SubjectError or FaultError if the plan cannot be
+    """Run a plan with a trace. The run is abandoned if it takes too long. Raises PluginError or FaultError if the plan cannot be
     run."""
     trace = Trace()
     result, world = run_plan(request, plan, trace)

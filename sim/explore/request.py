@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from node.io.config import plugins
+from node.io.config.plugins import PluginError
 from sim.explore import hidden_forks
 from sim.explore.client_seeds import draw_for_project_client, has_project_client
 from sim.explore.failover_seeds import has_failover, with_failover
@@ -23,7 +24,6 @@ from sim.virtual.oracles.byzantine import AGREEMENT
 from sim.virtual.plan import UNSUITED, Plan, with_project_client
 from sim.virtual.records.result import CRASH, VIOLATION, RunResult
 from sim.virtual.records.trace import Trace
-from sim.virtual.subjects import SubjectError
 from sim.virtual.walks.run import run_walk
 from sim.virtual.world import World, observed
 
@@ -150,7 +150,7 @@ _prepared: set[tuple[tuple[str, ...], tuple[str, ...]]] = set()
 
 
 def prepare(request: Request) -> None:
-    """Import plugins and register their faults, once per process. Raises SubjectError or FaultError if one cannot be used."""
+    """Import plugins and register their faults, once per process. Raises PluginError or FaultError if one cannot be used."""
     key = (request.plugins, request.faults)
     if key in _prepared:
         return
@@ -159,13 +159,13 @@ def prepare(request: Request) -> None:
     for spec in request.faults:
         kind = plugins.load(spec, "fault")
         if not isinstance(kind, Kind):
-            raise SubjectError(f"--plugin-fault {spec}: expected a sim.virtual.faults.kind.Kind, found a {type(kind).__name__}")
+            raise PluginError(f"--plugin-fault {spec}: expected a sim.virtual.faults.kind.Kind, found a {type(kind).__name__}")
         catalogue.enter(kind)
     _prepared.add(key)
 
 
 def check(request: Request) -> None:
-    """Raise SubjectError or FaultError, with a message for the user, if this request cannot be run."""
+    """Raise PluginError or FaultError, with a message for the user, if this request cannot be run."""
     prepare(request)
     options = request.options
     if options.nodes < 0 or options.clients < 1:
@@ -183,22 +183,22 @@ def check(request: Request) -> None:
 
 
 def check_plan(request: Request, plan: Plan) -> None:
-    """Raise SubjectError or FaultError if the plan cannot be run."""
+    """Raise PluginError or FaultError if the plan cannot be run."""
     for fault in plan.schedule:
         if fault.kind in request.unsuited:
             raise FaultError(f"fault {fault.number}: {fault.kind} is impossible with --project-client")
     least = subjects.protocol(plan.protocol).least
     if plan.nodes < least:
-        raise SubjectError(f"nodes: {plan.protocol} needs at least {least} nodes, not {plan.nodes}")
+        raise PluginError(f"nodes: {plan.protocol} needs at least {least} nodes, not {plan.nodes}")
     try:
         observed(plan)
-    except SubjectError, FaultError:
+    except PluginError, FaultError:
         raise
     except Exception as error:
         brought = [*request.modules(), *(spec for spec in (plan.protocol, plan.machine) if ":" in spec), *plan.oracles]
         if not brought:
             raise
-        raise SubjectError(
+        raise PluginError(
             f"the simulation cannot be created with the given plugins ({', '.join(dict.fromkeys(brought))}): "
             f"{type(error).__name__}: {error}"
         ) from error
@@ -206,7 +206,7 @@ def check_plan(request: Request, plan: Plan) -> None:
 
 def create_world(request: Request, plan: Plan, trace: Trace | None = None, timeline: Timeline | None = None) -> World:
     """Returns the world in which `World.run` carries out a plan. `trace`: records every event.
-    `timeline`: see `World`. Raises SubjectError and FaultError if the plan cannot be run."""
+    `timeline`: see `World`. Raises PluginError and FaultError if the plan cannot be run."""
     prepare(request)
     return observed(request.suited(plan), trace, request.on_crash, timeline)
 
@@ -215,7 +215,7 @@ def play(
     request: Request, plan: Plan, trace: Trace | None = None, timeline: Timeline | None = None
 ) -> tuple[RunResult, World | None]:
     """Run a plan. Returns its result and the simulated cluster. If the test harness raises an exception, the result describes it,
-    and the cluster may be None. A walk has none. `trace`, `timeline`: see `create_world`. Raises SubjectError and FaultError if
+    and the cluster may be None. A walk has none. `trace`, `timeline`: see `create_world`. Raises PluginError and FaultError if
     the plan cannot be run."""
     if plan.walk is not None:
         prepare(request)
@@ -226,7 +226,7 @@ def play(
         result = world.run()
         if result.oracle == CRASH and world.protocol.byzantine and plugins.is_plugin(plan.protocol):
             _look_for_a_fork(result)
-    except SubjectError, FaultError:
+    except PluginError, FaultError:
         raise
     except Hung as limit:
         limit.cause = world.network.describe_storm() if world else ""

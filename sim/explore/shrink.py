@@ -94,7 +94,7 @@ class Shrinker:
         self._other_seeds = OTHER_SEEDS[0]
 
     def shrink(self, plan: Plan) -> Shrunk:
-        """Shrink a plan. Raises NotFailing if it passes, HarnessFailed if the run ends without a verdict, and SubjectError or
+        """Shrink a plan. Raises NotFailing if it passes, HarnessFailed if the run ends without a verdict, and PluginError or
         FaultError if it cannot be run."""
         self._deadline = time.perf_counter() + self._budget
         timeline = Timeline()

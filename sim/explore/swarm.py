@@ -9,7 +9,7 @@ from typing import Final
 
 from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import max_witnesses
-from node.io.config.plugins import is_plugin
+from node.io.config.plugins import PluginError, is_plugin
 from node.io.schema import suggest
 from sim.explore.machines import with_machine
 from sim.faults import twins
@@ -115,7 +115,7 @@ def usual_nodes(protocol: str) -> int:
     """Returns the default of `Options.nodes` for a protocol."""
     try:
         return 0 if subjects.protocol(protocol).byzantine else Options().nodes
-    except subjects.SubjectError:
+    except PluginError:
         return Options().nodes  # whoever uses the protocol reports the error
 
 
@@ -128,7 +128,7 @@ def draw(
     seed: int, options: Options = Options(), mixed_share: float = COMBINED_FEATURES_SHARE, pulses_share: float = PULSES_SHARE,
     committee_share: float = COMMITTEE_SHARE,
 ) -> Plan:  # fmt: skip
-    """Returns the plan for a seed. Raises FaultError for an unknown kind of fault, and SubjectError for a theme that cannot be
+    """Returns the plan for a seed. Raises FaultError for an unknown kind of fault, and PluginError for a theme that cannot be
     used."""
     plan = _draw(seed, options, mixed_share, committee_share)
     if _may_have_pulses(options, plan.nodes):

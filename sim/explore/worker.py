@@ -86,7 +86,7 @@ def begin(request: Request) -> None:
 
 
 def begin_remote(request: Request) -> None:
-    """Like `begin`, on another machine. Raises SubjectError or FaultError if this machine lacks something that the request needs;
+    """Like `begin`, on another machine. Raises PluginError or FaultError if this machine lacks something that the request needs;
     in a run, that would look like a failure of the seed."""
     check(request)
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C in the worker's terminal is meant for Dask
@@ -95,7 +95,7 @@ def begin_remote(request: Request) -> None:
 
 def run_batch(request: Request, runs: Sequence[int | Plan], code: str = "") -> Batch:
     """Run seeds, or plans, in their order. `code`: the expected `fingerprint` of the sources, or empty to skip this check. Raises
-    OtherSources if the fingerprint differs, and SubjectError or FaultError if the request is invalid."""
+    OtherSources if the fingerprint differs, and PluginError or FaultError if the request is invalid."""
     if code and fingerprint(request.modules()) != code:
         raise OtherSources(
             f"the worker on {socket.gethostname()} runs other code than the main process; bring it to the same commit (with the "
@@ -157,7 +157,7 @@ def limited_run(plan: Plan, timeline: Timeline) -> AbstractContextManager[None]:
 
 def run_plan(request: Request, plan: Plan, trace: Trace | None = None) -> tuple[RunResult, World | None]:
     """Run a plan, within a time limit. Returns the result and the simulated cluster, which is None if the run was abandoned or
-    the cluster could not be created. `trace`: records every step of the run. Raises SubjectError or FaultError if the plan cannot
+    the cluster could not be created. `trace`: records every step of the run. Raises PluginError or FaultError if the plan cannot
     be run."""
     machines.preload(machines.family(plan.machine))  # compiling may take longer than the limit
     timeline, began = Timeline(), time.perf_counter()

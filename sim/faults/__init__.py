@@ -4,14 +4,7 @@ Start with `catalogue.py`, whose fields `entry.py` explains. The simulator carri
 drill in `sim.drill.faults`. This package may not import any other package of `sim`.
 """
 
-from typing import TYPE_CHECKING
-
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from sim.faults.fault import Fault, Params, Topology
-    from sim.faults.themes import Theme
+lazy from sim.faults.fault import Fault, Params, Topology
+lazy from sim.faults.themes import Theme
 
 __all__ = ["Fault", "Params", "Theme", "Topology"]
-
-export_lazily(__name__)

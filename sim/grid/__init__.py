@@ -5,14 +5,7 @@ that change nothing. `phases.py` measures a finished run before, during and afte
 whether it counts. `results.py` has the tables, and `plot.py` draws them.
 """
 
-from typing import TYPE_CHECKING
-
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from sim.grid.results import GridResult
-    from sim.grid.run import run_grid
+lazy from sim.grid.results import GridResult
+lazy from sim.grid.run import run_grid
 
 __all__ = ["GridResult", "run_grid"]
-
-export_lazily(__name__)

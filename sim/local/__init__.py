@@ -5,15 +5,8 @@ Programs use `sim.script.LocalCluster`; `sim.cli.cluster` puts it on the command
 `supervisor/supervisor.py`, then read `network/relay.py`.
 """
 
-from typing import TYPE_CHECKING
+lazy from node.admin.errors import ClusterError
+lazy from sim.local.folder import layout
+lazy from sim.local.results import ClusterStatus
 
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from node.admin.errors import ClusterError
-    from sim.local.results import ClusterStatus
-
-# The last two are in `sim.script`, and `consensus.moved` finds them there.
-__all__ = ["ClusterError", "ClusterStatus", "LocalCluster", "WaitTimeout"]
-
-export_lazily(__name__)
+__all__ = ["ClusterError", "ClusterStatus", "layout"]

@@ -74,14 +74,13 @@ class Disks(Protocol):
         what was lost."""
 
 
-def cut_power(data: Path, platter: Path, rng: Random, fates: Sequence[str] = FATES) -> PowerLoss:
+def cut_power(data: Path, marks_folder: Path, rng: Random, fates: Sequence[str] = FATES) -> PowerLoss:
     """Change the folder `data` to what the disk would contain if power had been lost when the process died.
 
-    Returns what was lost. `platter`: the folder with the durability marks. The same marks, bytes and `rng` give the same loss.
+    Returns what was lost. `marks_folder` has the durability marks. The same marks, bytes and `rng` give the same loss.
     `fates`: what can happen to unsynced bytes. Afterwards, the marks say that all remaining data is durable. No process may have
     the folder open. Raises OSError, or ValueError if the marks are invalid.
     """
-    marks_folder = platter  # the parameter keeps its released name
     loss = PowerLoss(in_trap=trap_state(marks_folder) == "holding")
     state = read_marks(data, marks_folder)
     seed = rng.getrandbits(64)

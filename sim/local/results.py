@@ -173,10 +173,6 @@ class HealedFault(JsonResult):
     """What a fault of links has dropped and delayed: bytes on real links, and messages on simulated ones."""
 
 
-Partition = LinksAffected
-HealedPartition = HealedFault
-
-
 @dataclass(frozen=True)
 class ProcessExit(JsonResult):
     """How a node's process has ended."""

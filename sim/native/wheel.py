@@ -13,7 +13,7 @@ from sim.installation import IS_CHECKOUT, ROOT
 from sim.native.build import CannotCompile, CompileError, make
 
 _FILES: Final = ("pyproject.toml", "README.md", "LICENSE")
-_FOLDERS: Final = ("consensus", "node", "ridethrough", "sim", "docs/examples")
+_FOLDERS: Final = ("consensus", "node", "ridethrough", "sim")
 _SETUP: Final = """\
 from setuptools import Distribution, setup
 

@@ -84,7 +84,7 @@ class ScriptedCluster(ABC):
 
     # Faults of links
 
-    def partition(self, *groups: Group, one_way: bool = False) -> results.Partition:
+    def partition(self, *groups: Group, one_way: bool = False) -> results.LinksAffected:
         """Cut the links between groups of nodes until `heal`. A group is a node, a domain, or a list of these. The nodes that are
         not named form the last group, so `partition("n1")` isolates n1. Clients still reach every node, unless a group has the
         name `clients` in it.
@@ -170,10 +170,9 @@ class ScriptedCluster(ABC):
 
     # The end of faults
 
-    def heal(self, partition: results.LinksAffected | results.NodesAffected | None = None) -> list[results.HealedFault]:
+    def heal(self, fault: results.LinksAffected | results.NodesAffected | None = None) -> list[results.HealedFault]:
         """End a fault of links or nodes, given what its method has returned. Without an argument, end all of them. A power cut
         needs `restore` instead, a killed node `start`, and a silenced domain `unsilence`."""
-        fault: object = partition  # the argument has this name because releases have offered it
         if isinstance(fault, results.LinksAffected):
             return [self._end_on_links(fault.label)]
         if not isinstance(fault, results.NodesAffected | None):

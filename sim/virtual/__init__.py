@@ -38,24 +38,15 @@ Each run has a *trace hash*, which covers every delivered message and the comple
 the same in a fresh process, after other seeds, with another `PYTHONHASHSEED`, and with or without recording a trace.
 """
 
-from typing import TYPE_CHECKING
-
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from sim.virtual.context import ActiveFault, Course
-    from sim.virtual.context import ActiveFault as Running  # the name in earlier releases
-    from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-    from sim.virtual.hosts.host import TURN_US, Host
-    from sim.virtual.hosts.host import TURN_US as TURN  # the name in earlier releases
-    from sim.virtual.oracles.oracle import Oracle
-    from sim.virtual.plan import Plan
-    from sim.virtual.subjects import MachineSubject, ProtocolSubject
-    from sim.virtual.world import World
+lazy from sim.virtual.context import ActiveFault, Course
+lazy from sim.virtual.faults.kind import UNTIL_THE_END, Kind
+lazy from sim.virtual.hosts.host import TURN_US, Host
+lazy from sim.virtual.oracles.oracle import Oracle
+lazy from sim.virtual.plan import Plan
+lazy from sim.virtual.subjects import MachineSubject, ProtocolSubject
+lazy from sim.virtual.world import World
 
 __all__ = [
-    "TURN", "TURN_US", "UNTIL_THE_END", "ActiveFault", "Course", "Host", "Kind", "MachineSubject", "Oracle", "Plan",
-    "ProtocolSubject", "Running", "World",
+    "TURN_US", "UNTIL_THE_END", "ActiveFault", "Course", "Host", "Kind", "MachineSubject", "Oracle", "Plan", "ProtocolSubject",
+    "World",
 ]  # fmt: skip
-
-export_lazily(__name__)

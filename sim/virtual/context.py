@@ -12,6 +12,7 @@ from typing import Any
 
 from consensus.bft.committee import CommitteeError
 from consensus.bft.roster import Roster
+from node.io.config.plugins import PluginError
 from node.replica.replica import Settings
 from sim.check.history import Operation
 from sim.faults.byzantine.committee import EPOCH, notary, roster_of
@@ -185,15 +186,6 @@ class ActiveFault:
         if self.world.trace is not None and self.effects[what] == 1:
             self.world.trace.tell(self.world.timeline.now, "bite", number=self.fault.number, what=what)
 
-    def bite(self, what: str) -> None:
-        """Another name of `took_effect`."""
-        self.took_effect(what)
-
-    @property
-    def bites(self) -> Counter[str]:
-        """Another name of `effects`."""
-        return self.effects
-
 
 class Overrides:
     """Settings that faults change for a while, such as the speed of a CPU: for each, its original value and the values of the
@@ -217,11 +209,11 @@ class Overrides:
 
 
 def _settings(plan: Plan) -> Settings:
-    """Returns the settings of all nodes. Raises SubjectError if the plan names an unknown one."""
+    """Returns the settings of all nodes. Raises PluginError if the plan names an unknown one."""
     try:
         settings = Settings(**plan.settings)
     except TypeError as error:
-        raise subjects.SubjectError(f"settings: {error}") from None
+        raise PluginError(f"settings: {error}") from None
     return replace(settings, snapshot_growth=max(settings.snapshot_bytes, 1 << 16))
 
 
@@ -235,9 +227,9 @@ def _tolerated(protocol: subjects.ProtocolSubject, plan: Plan) -> tuple[int, int
 
 
 def first_roster(plan: Plan) -> Roster:
-    """Returns the roster of the founders of a BFT cluster. Raises SubjectError if they are too few for `Plan.committee`."""
+    """Returns the roster of the founders of a BFT cluster. Raises PluginError if they are too few for `Plan.committee`."""
     names = plan.node_names
     try:
         return roster_of(EPOCH, names[: plan.founders], notary(tuple(names), plan.clients), plan.committee)
     except CommitteeError as error:
-        raise subjects.SubjectError(f"committee: {error}") from None
+        raise PluginError(f"committee: {error}") from None

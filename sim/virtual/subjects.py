@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
 
-SubjectError = PluginError
-"""A protocol, state machine, fault or oracle cannot be used; the text says why."""
 MAX_DRIFT: Final = 0.5
 STOCK: Final = {
     "raft": "sim.virtual.stock.raft:RAFT",
@@ -135,7 +133,7 @@ class ProtocolSubject(ProtocolDescription):
         return tuple(kind.name for kind in self.strategies)
 
     def core(self, node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan, on_sign: OnSign | None = None) -> Core:
-        """Returns a new core for a simulated run. Raises SubjectError if that is not possible with this plan."""
+        """Returns a new core for a simulated run. Raises PluginError if that is not possible with this plan."""
         if self.watched is not None:
             return self.watched(node, members, rng, plan, on_sign)
         return self.make(node, members, rng) if self.planned is None else self.planned(node, members, rng, plan)
@@ -206,11 +204,11 @@ class KvWorkload:
 
 def timing_of[T: DataclassInstance](plan: Plan, kind: type[T], title: str) -> T:
     """Returns a protocol's default timing with the plan's overrides. `kind`: its dataclass. `title`: the name of the protocol.
-    Raises SubjectError for an unknown override, and ValueError for an invalid value."""
+    Raises PluginError for an unknown override, and ValueError for an invalid value."""
     known = {item.name for item in fields(kind)}
     unknown = sorted(set(plan.timing) - known)
     if unknown:
-        raise SubjectError(f"timing: unknown {unknown[0]!r}; {title} knows {', '.join(sorted(known))}")
+        raise PluginError(f"timing: unknown {unknown[0]!r}; {title} knows {', '.join(sorted(known))}")
     return kind(**plan.timing)
 
 
@@ -222,7 +220,7 @@ def _stock(name: str) -> Any:
 
 def protocol(spec: str) -> ProtocolSubject:
     """Returns the protocol named by `spec`: `raft`, `bft`, or a plugin (`node.io.config.plugins.protocol`). A plugin may also be
-    a `ProtocolSubject`. Raises SubjectError."""
+    a `ProtocolSubject`. Raises PluginError."""
     found = _stock(spec) if spec in ("raft", "bft") else plugins.protocol(spec)
     if isinstance(found, ProtocolSubject):
         return found
@@ -236,7 +234,7 @@ def protocol(spec: str) -> ProtocolSubject:
 def _declared_drift(spec: str) -> float | None:
     drift = getattr(plugins.load(spec, "protocol", "raft"), "ridethrough_max_drift", None)
     if drift is not None and (type(drift) not in (int, float) or not 0 <= drift <= MAX_DRIFT):
-        raise SubjectError(
+        raise PluginError(
             f"protocol {spec!r}: `ridethrough_max_drift` must be a share from 0 to {MAX_DRIFT}, such as 0.05 for clocks that may "
             f"be 5 % fast or slow, not {drift!r}"
         )
@@ -253,7 +251,7 @@ class Abilities:
 
 
 def abilities(spec: str) -> Abilities:
-    """Returns the abilities of a protocol that tolerates only crashes, from a core that is made for this. Raises SubjectError."""
+    """Returns the abilities of a protocol that tolerates only crashes, from a core that is made for this. Raises PluginError."""
     subject = protocol(spec)
     if subject.byzantine:
         return Abilities()
@@ -272,7 +270,7 @@ def abilities(spec: str) -> Abilities:
 
 def machine(spec: str) -> MachineSubject:
     """Returns the state machine named by `spec`: `kv`, `ranking`, or a plugin (`node.io.config.plugins.machine`), which may also
-    be a `MachineSubject`. Raises SubjectError. Scripts bring their own operations, so a missing workload is an error only when
+    be a `MachineSubject`. Raises PluginError. Scripts bring their own operations, so a missing workload is an error only when
     `MachineSubject.workload` is called."""
     if spec == "kv":
         return MachineSubject("kv", KvMachine, KvWorkload)
@@ -284,10 +282,10 @@ def machine(spec: str) -> MachineSubject:
 
 
 def oracle(spec: str) -> type[Observer]:
-    """Returns the oracle class named by `module:Class`. Raises SubjectError."""
+    """Returns the oracle class named by `module:Class`. Raises PluginError."""
     found = plugins.load(spec, "oracle")
     if not isinstance(found, type) or not issubclass(found, Observer):
-        raise SubjectError(
+        raise PluginError(
             f"oracle {spec!r}: it must be a class derived from sim.virtual.oracles.oracle.Oracle, not a {type(found).__name__}"
             + (f" {found.__name__}" if isinstance(found, type) else "")
         )
@@ -296,18 +294,18 @@ def oracle(spec: str) -> type[Observer]:
 
 def theme(spec: str) -> Draw:
     """Returns a function that draws a theme with the user's function `module:function`. Raises
-    SubjectError. The returned function also raises it, if the user's function fails or does not return a `Theme`."""
+    PluginError. The returned function also raises it, if the user's function fails or does not return a `Theme`."""
     function = plugins.load(spec, "theme")
     if not callable(function):
-        raise SubjectError(f"theme {spec!r}: expected a function, found a {type(function).__name__}")
+        raise PluginError(f"theme {spec!r}: expected a function, found a {type(function).__name__}")
 
     def draw(rng: Random, topology: Topology, begins: list[int]) -> Theme:
         try:
             found = function(rng, topology, begins)
         except Exception as error:
-            raise SubjectError(f"theme {spec!r}: it raised {type(error).__name__}: {error}") from error
+            raise PluginError(f"theme {spec!r}: it raised {type(error).__name__}: {error}") from error
         if not isinstance(found, Theme):
-            raise SubjectError(f"theme {spec!r}: it must return a Theme, not a {type(found).__name__}")
+            raise PluginError(f"theme {spec!r}: it must return a Theme, not a {type(found).__name__}")
         return found
 
     return draw

@@ -15,7 +15,7 @@ from typing import Any
 
 from consensus import marks
 from consensus.seat import ForkError
-from node.io.config.plugins import is_plugin
+from node.io.config.plugins import PluginError, is_plugin
 from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.fault import Fault
 from sim.virtual import subjects
@@ -75,7 +75,7 @@ class World(BaseWorld):
         None for a new one. A debugger passes its own. `make_client`: makes the clients; None for those that the plan asks
         for.
 
-        Raises SubjectError or FaultError if the plan cannot be carried out."""
+        Raises PluginError or FaultError if the plan cannot be carried out."""
         super().__init__(plan, trace, on_crash, timeline)
         self._timed_walk: TimedWalk | None = None
         if plan.walk is not None:
@@ -83,9 +83,9 @@ class World(BaseWorld):
             return
         self.check_faults(plan.schedule)
         if plan.sick_rounds and not (plan.timing.get("pulse") and set(plan.sick_rounds) <= set(SICK_ROUNDS)):
-            raise subjects.SubjectError(f"sick_rounds need a timing.pulse above 0, and their kinds are {', '.join(SICK_ROUNDS)}")
+            raise PluginError(f"sick_rounds need a timing.pulse above 0, and their kinds are {', '.join(SICK_ROUNDS)}")
         if plan.load.steady_bytes and not (plan.project_client and plan.machine == "kv"):
-            raise subjects.SubjectError("load.steady_bytes needs project_client and the machine kv")
+            raise PluginError("load.steady_bytes needs project_client and the machine kv")
         # Create one core only to check the options. Invalid ones would otherwise look like nodes that cannot start.
         self.protocol.core(self.names[0], self.members, Random(0), plan)
         self.observers = Observers([oracle(self) for oracle in oracles])
@@ -286,7 +286,7 @@ def _clock(rng: Random, most: int) -> Clock:
 
 def oracles_of(plan: Plan) -> list[type[Observer]]:
     """Returns the standard oracles, those of the protocol and the machine, and those named in the plan. Raises
-    SubjectError if the protocol or an oracle cannot be used."""
+    PluginError if the protocol or an oracle cannot be used."""
     protocol = subjects.protocol(plan.protocol)
     found = [*STANDARD, *protocol.oracles, *subjects.machine(plan.machine).oracles]
     found += map(subjects.oracle, plan.oracles)

@@ -15,10 +15,10 @@ from invented_run import invent, invent_of_system
 from PIL import Image
 from real_node import wait_until
 
-from sim.local import LocalCluster
 from sim.local.folder.layout import running_drill
 from sim.local.process import tie_to_this_process
 from sim.local.supervisor.control import Control
+from sim.script import LocalCluster
 
 pytestmark = [pytest.mark.browser, pytest.mark.slow]
 

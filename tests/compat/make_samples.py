@@ -3,7 +3,7 @@
     .venv/bin/python tests/compat/make_samples.py COMMIT
 
 It writes `samples/COMMIT.tar.xz` (stored data), `samples/COMMIT.pickle` (pickled values) and `samples/COMMIT.json` (what the
-release offered and answered). Packages that only the release needs must be installed, or on PYTHONPATH. Samples are never made
+release answered). Packages that only the release needs must be installed, or on PYTHONPATH. Samples are never made
 again to let a test pass. They contain no certificates, which would expire, and no path of this machine.
 """
 
@@ -25,7 +25,7 @@ HERE = Path(__file__).resolve().parent
 SUPPORT = HERE.parent / "support"
 sys.path.insert(0, str(SUPPORT))
 
-from release_surface import answer, shape  # noqa: E402
+from answer_shapes import answer, shape  # noqa: E402
 
 CLUSTERS = {"raft": (3, "ranking", "raft"), "kv": (3, "kv", "raft"), "bft": (4, "ranking", "bft")}
 LEFT_OUT = re.compile(r"(^|/)(ca|clients|__pycache__)(/|$)|(cert|key)\.pem$|supervisor\.|\.sock$|/log\.jsonl$|\.html$")
@@ -65,21 +65,12 @@ for_s = 3.5
 kind = "partition"
 shape = "leader"
 """
-HISTORY = """{:process 0, :type :invoke, :f :write, :value 1}
-{:process 0, :type :ok, :f :write, :value 1}
-{:process 1, :type :invoke, :f :read, :value nil}
-{:process 1, :type :ok, :f :read, :value 1}
-"""
 PROGRAMS = (
-    "drill.py list",
     "drill.py run short.toml --world virtual --seed 5 --out run",
     "partition.py replay 3 --save raft.json",
     "partition.py replay 3 --protocol bft --save bft.json",
-    "partition.py explore --seeds 1 --first 3 --jobs 1",
-    "check_history.py history.edn --model cas-register",
-    "bench.py apply --interactions 1000 --batch 64",
-    "bench.py cluster --protocol bft --seconds 1.5 --in-flight 4 --size 16",
 )
+"""They write a run folder and two plans."""
 
 
 class Release:
@@ -101,21 +92,12 @@ class Release:
         name, *words = line.split()
         return self.run(self.code / "scripts" / name, *words, "--json")
 
+    def command(self, line):
+        tool = "model" if line.startswith(("observe", "rank")) else "cluster"
+        return self.run("-m", "ridethrough", tool, *line.split(), "--json")
+
     def client(self, *words):
         return self.run(SUPPORT / "release_client.py", *words)
-
-    def names(self):
-        """Returns the dotted names that the documentation imports or mentions, with the attributes that it uses."""
-        found = set()
-        patterns = ("README.md", "docs/**/*.md", "docs/**/*.py", "sim/examples/*.py")
-        for page in (path for pattern in patterns for path in self.code.glob(pattern)):
-            text = page.read_text()
-            found.update(re.findall(r"(?<![\w./-])(?:consensus|node|ridethrough|sim)(?:\.[A-Za-z]\w*)+", text))
-            for module, names in re.findall(r"from ((?:consensus|node|ridethrough|sim)[\w.]*) import ([\w, ]+)", text):
-                for name in re.findall(r"\w+", names):
-                    found.add(f"{module}.{name}")
-                    found.update(f"{module}.{name}.{part}" for part in re.findall(rf"(?<![\w./]){name}\.(\w+)", text))
-        return sorted(found)
 
     def cluster(self, name, kept):
         """Fill a cluster, cut the power of one node and restore it, and copy the folder to `kept`. The Raft cluster is stopped
@@ -148,21 +130,21 @@ class Release:
         shutil.copytree(self.folder / name, kept / name, ignore=shutil.ignore_patterns("*.sock"))
         return found | {"verify": self.script("cluster.py verify" + on)}
 
-    def answers(self, name, kept, offered):
+    def answers(self, name, kept):
         """Start a cluster again, and ask it."""
         on = f" --folder {name}"
         up = self.script("cluster.py up --wait 90" + on)
         try:
             self.client("read", name)
-            if name == "raft" and "cluster.py backup" in offered:
+            if name == "raft":
                 self.script("cluster.py backup backup" + on)
                 shutil.move(self.folder / "backup", kept)
-            if name == "bft" and "--trust" in offered.get("cluster.py recover", ()):
+            if name == "bft":
                 self.script("cluster.py backup bft-backup" + on)
                 shutil.move(self.folder / "bft-backup", kept)
             found = {"routes": [[route, *answer(up["nodes"][0]["http"], *route)] for route in ROUTES[name]], "up": shape(up)}
             if name == "raft":
-                found["commands"] = [[line, shape(self.script(f"cluster.py {line}{on}"))] for line in CLUSTER_COMMANDS]
+                found["commands"] = [[line, shape(self.command(line + on))] for line in CLUSTER_COMMANDS]
         finally:
             down = self.script("cluster.py down" + on)
         return found | {"down": shape(down)}
@@ -190,24 +172,18 @@ def main(commit):
     with tempfile.TemporaryDirectory() as name:
         temp = Path(name).resolve()
         release, kept = Release(commit, temp), temp / "kept"
-        found = release.run(SUPPORT / "release_surface.py", release.code, *release.names())
-        offered = found["commands"]
-        found["clusters"] = {name: release.cluster(name, kept) | release.answers(name, kept, offered) for name in CLUSTERS}
+        found = {"clusters": {name: release.cluster(name, kept) | release.answers(name, kept) for name in CLUSTERS}}
         (release.folder / "short.toml").write_text(SCENARIO)
-        (release.folder / "history.edn").write_text(HISTORY)
-        lines = [line for line in PROGRAMS if not line.startswith("bench.py cluster") or "bench.py cluster" in offered]
-        found["programs"] = {line: shape(release.script(line)) for line in lines}
-        for file in ("short.toml", "history.edn", "run", "raft.json", "bft.json"):
+        for line in PROGRAMS:
+            release.script(line)
+        for file in ("short.toml", "run", "raft.json", "bft.json"):
             shutil.move(release.folder / file, kept)
         shutil.copytree(release.code / "sim/scenarios", kept / "scenarios")
-        shutil.copytree(release.code / "docs/examples", kept / "docs/examples", ignore=shutil.ignore_patterns("*.ipynb", "*.md"))
-        for example in release.code.glob("sim/examples/[a-z]*.py"):  # the tests run them as a user's code
-            shutil.copy(example, kept / "docs/examples")
         release.run(SUPPORT / "release_pickles.py", HERE / "samples" / f"{commit}.pickle")
         paths = (release.folder, release.code, temp, Path(sys.executable).parent, HERE.parents[1])
         pack(kept, HERE / "samples" / f"{commit}.tar.xz", paths)
     parts = []
-    for part, table in found.items():  # one line for each command, name, cluster and program
+    for part, table in found.items():  # one line for each cluster
         rows = ",\n".join(f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in table.items())
         parts.append(f' "{part}": {{\n{rows}\n }}')
     (HERE / "samples" / f"{commit}.json").write_text("{\n" + ",\n".join(parts) + "\n}\n")

@@ -14,7 +14,8 @@ from exported_tables import EXPORTS
 
 from node.admin.model import requests
 from node.admin.model.importing import model_stats
-from sim.local import LocalCluster, access
+from sim.local import access
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.process
 

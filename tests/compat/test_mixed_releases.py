@@ -16,8 +16,8 @@ from node.admin.errors import ClusterError
 from node.io.client import BadCommand
 from node.ranking import commands
 from node.replica.status import epoch_of
-from sim.local import LocalCluster
 from sim.local.drill_world import create_journals
+from sim.script import LocalCluster
 from sim.script.leaders import switch_leaders
 
 ROOT = Path(__file__).parents[2]

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 import release_client
+from answer_shapes import answer, lost, shape
 from cluster_cli import Cli
 from release_samples import RELEASES, WRITERS, files, make_usable, recorded, unpack
-from release_surface import answer, lost, shape
 from script_inside import run_inside
 
 from node.io.config import file as config_file
@@ -19,9 +19,9 @@ from node.state.state import ReplicatedState
 from node.storage import segment, snapshot
 from node.storage.journal import Identity
 from sim.dashboard.recording import play_back
-from sim.local import LocalCluster
 from sim.local.folder import layout
 from sim.scenario import scenario
+from sim.script import LocalCluster
 from sim.virtual import plan
 
 CLUSTERS = ("raft", "kv", "bft")
@@ -171,6 +171,17 @@ def test_scenarios_and_plans_are_read_whole(release, tmp_path):
     for name in ("raft.json", "bft.json"):
         text = Path(tmp_path, name).read_text()
         assert changed(json.loads(text), json.loads(plan.dumps(plan.loads(text, name)))) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", RELEASES)
+def test_saved_plans_run(release, tmp_path):
+    unpack(release, tmp_path)
+    for name in ("raft.json", "bft.json"):
+        done = run_inside("partition.py", "replay", name, "--json", folder=tmp_path)
+
+        assert done.returncode == 0, done.stderr
+        assert json.loads(done.stdout)["outcome"] == "ok"
 
 
 def changed(before, now):

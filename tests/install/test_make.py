@@ -37,7 +37,7 @@ def make_installs(checkout):
     return (checkout / "installed").exists()
 
 
-@pytest.mark.parametrize("remains", ["node/ranking", "sim/workload", "ridethrough", "docs/examples"])
+@pytest.mark.parametrize("remains", ["node/ranking", "sim/workload", "ridethrough"])
 def test_the_remains_of_an_installation_are_removed(site, tmp_path, remains):
     (site / remains / "__pycache__").mkdir(parents=True)
     assert make_installs(tmp_path)

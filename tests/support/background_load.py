@@ -9,7 +9,7 @@ from typing import Self
 from node import kv
 from node.io.client import ClientError, SyncClient
 from node.protocol import Consistency
-from sim.local import LocalCluster
+from sim.script import LocalCluster
 
 INTERVAL_S = 0.02
 PATIENCE_S = 240

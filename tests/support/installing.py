@@ -36,7 +36,7 @@ def run(folder: Path, *command: str | Path) -> str:
 
 def copy_sources(target: Path) -> Path:
     """A build needs a copy, because it writes into the sources and reuses what an earlier one has left."""
-    for name in ("consensus", "node", "ridethrough", "sim", "docs/examples"):
+    for name in ("consensus", "node", "ridethrough", "sim"):
         shutil.copytree(ROOT / name, target / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("pyproject.toml", PROJECT["readme"], *PROJECT["license-files"]):
         shutil.copy(ROOT / name, target)

@@ -1,4 +1,4 @@
-"""Writes to a sample cluster and reads it back. It uses only what the first release offered, so every release can run it.
+"""Writes to a sample cluster and reads it back. The last release runs it, too.
 
 release_client.py create|fill|tail|read FOLDER [NODES MACHINE PROTOCOL]
 """
@@ -7,9 +7,8 @@ import json
 import sys
 from pathlib import Path
 
-from node.io.client_sync import SyncClient
-
 from node import kv
+from node.io.client import SyncClient
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.local import layout

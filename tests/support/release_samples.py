@@ -6,8 +6,8 @@ import tarfile
 from functools import cache
 from pathlib import Path
 
-from node.io import certificates
-from sim.local import layout
+from node.io.security import certificates
+from sim.local.folder import layout
 
 SAMPLES = Path(__file__).parents[1] / "compat" / "samples"
 RELEASES = ("13f445f9", "360b5e8b", "31bbd3b0", "1f3032a7", "2ac7050b", "0bc71828", "679293b8", "e6a87f5b")

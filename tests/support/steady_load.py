@@ -15,6 +15,7 @@ import msgpack
 
 from node.io.client import file
 from node.ranking import commands, queries
+from node.ranking.answering.rows import decode_rows
 from ridethrough import ClientError, Consistency, SyncClient, kv
 
 KEYS = 50
@@ -42,8 +43,6 @@ def read(client, machine):
     if machine == "kv":
         values = [msgpack.unpackb(ask(kv.get(b"%d" % key)))[0] or b"" for key in range(KEYS)]
         return [int(number) for value in values for number in value.split()]
-    from node.ranking.rows import decode_rows  # the old path, because earlier releases run this program, too
-
     numbers, first, total = [], 0, 1
     while first < total:
         page = decode_rows(ask(queries.rows("items", commands.LIVE, first, details=True)))

@@ -8,37 +8,30 @@ how long a ranking waits for the feed's own writes. `arguments.py` and `feed_arg
 A test keeps the copies equal.
 """
 
-from typing import TYPE_CHECKING
-
-from consensus.lazy_exports import export_lazily
-
-if TYPE_CHECKING:
-    from node.io.client.calls import decode_result, encode_call
-    from node.io.client.client import Client, open_client
-    from node.io.client.feed import Changed, Feed, open_feed
-    from node.io.client.rankings import Ranking
-    from node.io.client.sync import SyncClient
-    from node.io.client.sync_feed import SyncFeed
-    from node.io.client.types import (
-        BadCommand,
-        BadQuery,
-        ClientError,
-        CommandFailed,
-        Declined,
-        NoDiskSpace,
-        NotDone,
-        OutcomeUnknown,
-        Overloaded,
-        QueryFailed,
-        SessionLost,
-        Settings,
-        Signing,
-    )
+lazy from node.io.client.calls import decode_result, encode_call
+lazy from node.io.client.client import Client, open_client
+lazy from node.io.client.feed import Changed, Feed, open_feed
+lazy from node.io.client.rankings import Ranking
+lazy from node.io.client.sync import SyncClient
+lazy from node.io.client.sync_feed import SyncFeed
+lazy from node.io.client.types import (
+    BadCommand,
+    BadQuery,
+    ClientError,
+    CommandFailed,
+    Declined,
+    NoDiskSpace,
+    NotDone,
+    OutcomeUnknown,
+    Overloaded,
+    QueryFailed,
+    SessionLost,
+    Settings,
+    Signing,
+)
 
 __all__ = [
     "BadCommand", "BadQuery", "Changed", "Client", "ClientError", "CommandFailed", "Declined", "Feed", "NoDiskSpace", "NotDone",
     "OutcomeUnknown", "Overloaded", "QueryFailed", "Ranking", "SessionLost", "Settings", "Signing", "SyncClient", "SyncFeed",
     "decode_result", "encode_call", "open_client", "open_feed",
 ]  # fmt: skip
-
-export_lazily(__name__)

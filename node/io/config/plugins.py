@@ -5,7 +5,6 @@ Nodes, drills and the simulator (`sim.virtual.subjects`) all accept such a name.
 simulations.
 """
 
-import contextlib
 import importlib
 import inspect
 import os
@@ -20,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from consensus import wire
 from consensus.core import Core, NodeId
-from consensus.moved import MOVED_EXAMPLES
 from node.io.config.call_workload import CallWorkload, examples_of
+from node.io.config.stored_modules import MODULES_NOW
 from node.machine import Machine, MachineMistake
 from node.methods.declaration import StateMachine, role_of
 from node.methods.machine import MethodMachine
@@ -356,9 +355,8 @@ def import_module(module: str, what: str) -> Any:
         return importlib.import_module(module)
     except ModuleNotFoundError as error:
         found = not f"{module}.".startswith(f"{error.name}.")  # True: the missing module is one that `module` imports
-        if not found and module in MOVED_EXAMPLES:  # no import hook is asked if a user's `docs.py` is in the way
-            with contextlib.suppress(ModuleNotFoundError):
-                return importlib.import_module(MOVED_EXAMPLES[module])
+        if not found and module in MODULES_NOW:  # only now, because a module in `docs.examples` may be the user's own
+            return import_module(MODULES_NOW[module], what)
         hint = _name_clash(str(error))
         if not found and not hint:
             hint = f"; modules are searched where Python searches, and in the current folder ({os.getcwd()})"
@@ -378,7 +376,7 @@ def _name_clash(message: str) -> str:
     """Returns advice to append to an error message, if that quotes the name of one of our packages and the user has a module of
     the same name. Otherwise returns an empty string."""
     searched = [Path(folder).absolute() for folder in (*more_folders(), os.getcwd(), *sys.path)]
-    folders = [folder for folder in searched if not os.path.isfile(folder / "consensus" / "moved.py")]  # no copy of this project
+    folders = [folder for folder in searched if not os.path.isfile(folder / "node" / "hash_tree.py")]  # no copy of this project
     for name in re.findall(r"'(consensus|node|sim)['.]", message):
         for folder in folders:
             for place in (folder / f"{name}.py", folder / name):

@@ -84,12 +84,12 @@ class FileDisk:
     """A folder of real files. Only one process can open it at a time. Several threads may call `perform` at the same time, for
     different files.
 
-    With `platter` (a second folder on the same file system), this class also records there which data is durable, in
+    With `marks_folder` (a second folder on the same file system), this class also records there which data is durable, in
     durability marks. After the process was killed, a power cut can then be simulated. See `node.io.disk.durability_marks`."""
 
-    def __init__(self, folder: Path, platter: Path | None = None) -> None:
+    def __init__(self, folder: Path, marks_folder: Path | None = None) -> None:
         """Open the folder, and create it if it does not exist. Raises DiskError if another process has it open, if the marks in
-        `platter` are invalid, or if a system call fails."""
+        `marks_folder` are invalid, or if a system call fails."""
         self._folder = folder
         self._removed: dict[int, list[tuple[str, int]]] = {}
         """Thread -> names and descriptors of removed files whose space is not freed yet."""
@@ -127,7 +127,6 @@ class FileDisk:
                 "stop that process or use another folder"
             )
             raise self._failed from None
-        marks_folder = platter  # the parameter keeps its released name
         if marks_folder is not None:
             try:
                 self._marks = self._write_mark(".", Marks, folder, marks_folder)

@@ -5,9 +5,8 @@ from typing import Final
 import click
 
 from sim import invocation
-from sim.cli import model_commands
 from sim.cli.cluster import errors
-from sim.cli.groups import Entry, TaskGroup, entries
+from sim.cli.groups import Entry, TaskGroup
 
 SECTIONS: Final = {
     "Start and stop": (
@@ -62,9 +61,7 @@ LINUX_ONLY: Final = (
 )  # fmt: skip
 
 
-@click.group(
-    "cluster", cls=TaskGroup, sections=SECTIONS, linux_only=LINUX_ONLY, aliases=entries(model_commands.SECTIONS).values()
-)
+@click.group("cluster", cls=TaskGroup, sections=SECTIONS, linux_only=LINUX_ONLY)
 def main() -> None:
     """Run a cluster of real node processes on this machine, cut its power or its network, and check its data. You can also
     deploy a cluster to other machines.

@@ -28,12 +28,11 @@ def run(main: click.Command, program: str) -> NoReturn:
             raise
         # Ctrl-C is the usual end of a command that watches the cluster, so people get no message.
         if command_line.json_requested():
-            command_line.print_json_error("interrupted", command_line.INTERRUPTED, code=command_line.INTERRUPTED)
+            command_line.print_json_error("interrupted", command_line.INTERRUPTED)
         sys.exit(command_line.INTERRUPTED)
     sys.exit(code if isinstance(code, int) else 0)
 
 
 def _fail(text: str, code: int) -> NoReturn:
     line = " ".join(part.strip() for part in text.strip().split("\n"))
-    # Releases have the exit code under the key `code`.
-    command_line.exit_with_error("error", code, line, command_line.json_requested(), code=code)
+    command_line.exit_with_error("error", code, line, command_line.json_requested())

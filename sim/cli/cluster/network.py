@@ -45,7 +45,7 @@ def _names_in(group: str) -> list[str]:
     help="Cut each link in one direction only: drop what a group sends to the groups that come after it.",
 )
 @common
-def partition(groups: tuple[str, ...], one_way: bool, folder: Path) -> results.Partition:
+def partition(groups: tuple[str, ...], one_way: bool, folder: Path) -> results.LinksAffected:
     """Cut the links between groups of nodes, until `heal`.
 
     The nodes that you do not name form the last group. Clients still reach every node. Earlier partitions stay in force.

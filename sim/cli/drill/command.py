@@ -28,9 +28,8 @@ SECTIONS: Final = {
         Entry("map", "sim.cli.drill.analyse", "Show the loads at which a cluster does not recover by itself."),
     ),
 }
-ALIASES: Final = (Entry("clean", "sim.cli.clean", "The same as `ridethrough clean`."),)
 
 
-@click.group("drill", cls=TaskGroup, sections=SECTIONS, linux_only=["clean"], aliases=ALIASES, help=__doc__)
+@click.group("drill", cls=TaskGroup, sections=SECTIONS, help=__doc__)
 def main() -> None:
     pass

@@ -10,6 +10,7 @@ import click
 
 from node.admin.console import Console
 from node.admin.tables.table_files import CSV, FORMATS, TableError, check_formats
+from node.io.config.plugins import PluginError
 from node.io.durable_file import is_vacant
 from node.io.terminal import echo
 from sim import native
@@ -32,11 +33,10 @@ from sim.explore.time_limit import HANGS
 from sim.faults.fault import FaultError, ScheduleError
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
-from sim.virtual.subjects import SubjectError
 
 REPORTED: Final = 3
 """How many failing seeds of a campaign get a report. With more kinds of failure than this, the first seed of each gets one."""
-BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, EngineError, OtherSources)
+BAD_INPUT: Final = (ScheduleError, FaultError, PluginError, TableError, EngineError, OtherSources)
 """Exceptions that invalid options or an unsuitable environment cause. Their text is shown to the user."""
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from node.io.config.plugins import is_plugin
+from node.io.config.plugins import PluginError, is_plugin
 from node.io.documents import UnreadableFile
 from node.io.schema import shown
 from node.io.terminal import echo
@@ -39,7 +39,6 @@ from sim.report.divergence import lines as divergence_lines
 from sim.virtual import plan as plans
 from sim.virtual.plan import MAX_SEED, Plan
 from sim.virtual.records.result import RunResult
-from sim.virtual.subjects import SubjectError
 
 
 @contextlib.contextmanager
@@ -47,7 +46,7 @@ def exit_on_error(as_json: bool) -> Iterator[None]:
     """Print the error and exit if the input is invalid, a file cannot be written, or the test harness fails."""
     try:
         yield
-    except (ScheduleError, FaultError, SubjectError, terminal.TerminalError, NotFailing) as error:
+    except (ScheduleError, FaultError, PluginError, terminal.TerminalError, NotFailing) as error:
         fail(str(error), as_json)
     except HarnessFailed as error:
         fail(str(error), as_json, EXIT_CRASH)
@@ -59,7 +58,7 @@ def exit_on_error(as_json: bool) -> Iterator[None]:
 
 def load_plan(what: str, request: Request) -> tuple[Plan, str]:
     """Returns the plan for a seed or a plan file, and the command that replays it. Raises ScheduleError, FaultError or
-    SubjectError."""
+    PluginError."""
     check(request)
     if what.isdecimal():
         if len(what) > len(str(MAX_SEED)) or int(what) > MAX_SEED:
@@ -80,7 +79,7 @@ def load_plan(what: str, request: Request) -> tuple[Plan, str]:
         line += f" --protocol {shlex.quote(plan.protocol)}"
     try:
         check_plan(request, plan)
-    except (SubjectError, FaultError) as error:
+    except (PluginError, FaultError) as error:
         raise ScheduleError(f"{what}: {error}") from error
     return request.suited(plan), line
 

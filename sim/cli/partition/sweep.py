@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from consensus.moved import current_file
 from node.io.documents import read_json
 from node.io.terminal import echo
 from sim import installation
@@ -52,7 +51,6 @@ def result_of(verdict: Verdict) -> str:
 def _chosen(protocol: str, files: Sequence[str], again: Path | None) -> list[Change]:
     """Returns the changes to try. Raises MutantError."""
     changes = conditions.changes(ROOT, protocol)
-    files = [current_file(file) for file in files]
     for file in files:
         if all(change.file != file for change in changes):
             raise MutantError(f"{file} has no conditions that are changed; these have: {', '.join(conditions.SOURCES[protocol])}")

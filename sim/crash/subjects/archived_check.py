@@ -30,9 +30,16 @@ def load_system(plan: dict[str, Any], folder: Path) -> tuple[Any, Any]:
     sys.path.insert(0, str(folder))
     contract = importlib.import_module("contract")
     package = types.ModuleType("ridethrough")
-    vars(package).update(vars(contract), SystemNode=contract.Node, __path__=[str(folder / one) for one in plan["shipped"]])
-    sys.modules.update({"ridethrough": package, "sim": package, "sim.systems": package, "sim.systems.system": contract})
+    shipped = [folder / file for file in plan["shipped"]]
+    vars(package).update(vars(contract), SystemNode=contract.Node, systems=package)
+    package.__path__ = [str(file.parent) for file in shipped]
+    sys.modules.update(dict.fromkeys(("ridethrough", "ridethrough.systems", "sim", "sim.systems"), package))
+    sys.modules["sim.systems.system"] = contract
     sys.path[:] = [entry for entry in sys.path if entry != str(folder)]  # the user's module may be named like this file
+    for file in shipped:  # `ridethrough.systems` has their names, such as `Valkey`
+        module = importlib.import_module(f"sim.systems.{file.stem}")
+        vars(package).update({name: value for name, value in vars(module).items() if not name.startswith("_")})
+
     system = getattr(importlib.import_module(plan["module"]), plan["class"])()
     return system, contract.Node(1, plan["host"], tuple(plan["ports"]), folder / "data", folder / "config")
 

@@ -119,7 +119,7 @@ class SystemSubject:
         values = allowed_values(run.writes, position)
         plan = {
             "module": name, "class": kind.__name__, "host": NODE.host, "ports": NODE.ports, "timeout_s": self._recovery_s,
-            "shipped": [str(own.place(file.parent)) for file in shipped],
+            "shipped": [str(own.place(file)) for file in shipped],
             "moved": {str(one): str(own.place(one)) for one in named},
             "allowed": {key: [archived_check.digest(value) for value in allowed] for key, allowed in values.items()},
         }  # fmt: skip

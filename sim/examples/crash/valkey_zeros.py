@@ -7,8 +7,8 @@ import os
 import sys
 from collections.abc import Sequence
 
-from sim.systems.system import Command, Node
-from sim.systems.valkey import Valkey
+from ridethrough import SystemNode
+from ridethrough.systems import Command, Valkey
 
 _TRIM = """
 import glob, os, sys
@@ -22,5 +22,5 @@ os.execv(sys.argv[2], sys.argv[2:])
 class Trimmed(Valkey):
     settings = f"{Valkey.settings}; zeros are cut off the log before each start"
 
-    def command(self, node: Node, cluster: Sequence[Node]) -> Command:
+    def command(self, node: SystemNode, cluster: Sequence[SystemNode]) -> Command:
         return [os.path.realpath(sys.executable), "-I", "-S", "-c", _TRIM, node.data, *super().command(node, cluster)]

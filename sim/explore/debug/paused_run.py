@@ -53,7 +53,7 @@ class PausedRun:
     numbered from 1. The same plan always has the same events."""
 
     def __init__(self, request: Request, plan: Plan) -> None:
-        """Raises SubjectError or FaultError if the plan cannot be run."""
+        """Raises PluginError or FaultError if the plan cannot be run."""
         self.trace = Trace()
         self.timeline = SteppedTimeline(self._between_events)
         self.world = create_world(request, plan, self.trace, self.timeline)

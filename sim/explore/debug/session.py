@@ -37,7 +37,7 @@ class Session:
     run."""
 
     def __init__(self, request: Request, plan: Plan) -> None:
-        """Raises SubjectError or FaultError if the plan cannot be run."""
+        """Raises PluginError or FaultError if the plan cannot be run."""
         self._request, self._plan = request, plan
         self._breakpoints: dict[int, Condition] = {}
         self._numbers = itertools.count(1)

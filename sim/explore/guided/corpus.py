@@ -10,6 +10,7 @@ from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 
+from node.io.config.plugins import PluginError
 from sim.explore import machines
 from sim.explore.guided.changes import CLIENTS, sizes
 from sim.explore.request import Request, check_plan
@@ -18,7 +19,6 @@ from sim.virtual import plan as plans
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.members import MEMBERS
 from sim.virtual.plan import Plan
-from sim.virtual.subjects import SubjectError
 
 
 def load(folder: Path, request: Request) -> list[Plan]:
@@ -36,7 +36,7 @@ def load(folder: Path, request: Request) -> list[Plan]:
         plan = replace(plan, oracles=request.options.oracles)
         try:
             check_plan(request, plan)
-        except (SubjectError, FaultError) as error:
+        except (PluginError, FaultError) as error:
             raise ScheduleError(f"{path}: {error}") from None
         found.append(request.suited(plan))
     return found

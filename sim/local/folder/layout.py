@@ -282,12 +282,13 @@ def refuse_deployed(folder: Path) -> None:
         raise NotLocal(folder, client) from None
 
 
-def load(folder: Path, file: str = CLUSTER_FILE) -> LocalClusterFolder:
+def load(folder: str | Path, file: str = CLUSTER_FILE) -> LocalClusterFolder:
     """Read the folder of a cluster. With `file=CHANGED_FILE`, returns the cluster that a killed `write_configs` was writing.
 
     Raises ClusterError if it does not exist, is not a cluster's folder, has another version or is damaged. If it is
     damaged, the message names every wrong key.
     """
+    folder = Path(folder)
     path = folder / file
     if not is_dir(folder):
         raise ClusterError(f"{folder}: no such folder; make a cluster with `init`")

@@ -4,8 +4,7 @@ The catalogue `sim/selfcheck/mutants/tables/PROTOCOL/*.toml` consists of tables 
 
 - `name`; `removes`: the safeguard, in words; `bug`: the real bug that the mutant represents, or the paper or
   page that asks for the safeguard. A file of the user's own may leave out `bug`.
-- `file`, `old`, `new`: the edit; or `edit`: a list of such tables. `old` must occur in the file exactly once. A file that has
-  moved may be given by its path in an earlier release.
+- `file`, `old`, `new`: the edit; or `edit`: a list of such tables. `old` must occur in the file exactly once.
 - `purpose`: `safety` or `liveness`. A run without progress counts as caught only for `liveness`.
 - `mark`: the name in the call `sometimes(name)` in the safeguard's branch. Such calls count how often a branch is taken.
 - `focus`: the name of a table in `focus.toml`, for mutants that show only under rare conditions. The table restricts which
@@ -28,7 +27,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from consensus.moved import current_file
 from node.io.documents import read_toml
 from node.io.schema import must_be, suggest
 from sim.installation import ROOT
@@ -332,7 +330,7 @@ def _mutant(row: dict[str, Any], where: str, family: str, protocol: str) -> Muta
 
 def _edit(table: dict[str, Any]) -> Edit:
     file, old, new = (str(table.get(key, "")).strip("\n") for key in ("file", "old", "new"))
-    return Edit(current_file(file), old, new)
+    return Edit(file, old, new)
 
 
 # ------------------------------------------------------------------------------------------------------------- differences

@@ -18,8 +18,6 @@ from typing import Final
 _NODE: Final = ("node/*.py", "node/replica/*.py", "node/requests/*.py", "node/state/*.py", "node/storage/*.py")
 SOURCES: Final = {protocol: ("consensus/*.py", f"consensus/{protocol}/**/*.py", *_NODE) for protocol in ("raft", "bft")}
 """Protocol -> the files whose conditions are changed: the protocol and the part of a node that does no I/O."""
-_IMPORT_HELPERS: Final = ("lazy_exports.py", "moved.py")
-"""No part of a protocol, and imported before any mutant can be applied."""
 _SHIFTED: Final[dict[type[ast.cmpop], tuple[str, str]]] = {
     ast.Lt: ("<", "<="), ast.LtE: ("<=", "<"), ast.Gt: (">", ">="), ast.GtE: (">=", ">"),
 }  # fmt: skip
@@ -51,7 +49,7 @@ class Change:
 
 def changes(root: Path, protocol: str) -> list[Change]:
     """Returns every possible change of one condition in the `SOURCES` of a protocol, in the order of the source."""
-    paths = sorted(path for pattern in SOURCES[protocol] for path in root.glob(pattern) if path.name not in _IMPORT_HELPERS)
+    paths = sorted(path for pattern in SOURCES[protocol] for path in root.glob(pattern))
     return [change for path in paths for change in in_source(path.read_text(encoding="utf-8"), path.relative_to(root).as_posix())]
 
 

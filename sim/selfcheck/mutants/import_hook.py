@@ -17,14 +17,13 @@ from multiprocessing import parent_process
 from types import CodeType, ModuleType
 from typing import Any
 
-from consensus.moved import SourceLoader
 from sim.installation import ROOT
 from sim.selfcheck.mutants import reach
 from sim.selfcheck.mutants.catalogue import Mutant, MutantError, mutate, pick, random_change
 from sim.selfcheck.mutants.conditions import watched
 
 
-class _Loader(SourceLoader):
+class _Loader(importlib.machinery.SourceFileLoader):
     """Loads a module from changed text. Byte code is neither read nor written."""
 
     def __init__(self, name: str, path: str, text: str) -> None:

@@ -23,6 +23,7 @@ from node.admin.errors import ClusterError
 from node.io.client.client import Client
 from node.io.client.types import ClientError, EventHook
 from node.io.config import plugins
+from node.io.config.plugins import PluginError
 from node.io.server.applied_log import AppliedLog
 from node.storage import forgetting
 from sim.check.audit.bft_promises import Signatures
@@ -53,7 +54,6 @@ from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.raft_features import LeaderStability
 from sim.virtual.plan import Plan
 from sim.virtual.records.trace import Trace
-from sim.virtual.subjects import SubjectError
 from sim.virtual.world import World, oracles_of
 from sim.workload.hostile import KV_COMMAND, Attacker
 
@@ -102,7 +102,7 @@ class VirtualDrillWorld:
         try:
             plan = plan or plan_of(scenario, seed, domains)
             world = self.simulation = World(plan, oracles_of(plan), self.trace, on_crash="go_on", make_client=Dialler)
-        except (SubjectError, ValueError) as error:
+        except (PluginError, ValueError) as error:
             raise ScenarioError(f"[cluster]: {error}") from None
         self._applied: list[tuple[str, bytes]] = []
         """(node, encoded entry) for each entry that a node has applied. Only recorded if the protocol is a plugin. Real nodes

@@ -36,7 +36,7 @@ from sim.virtual.stock import byzantine
 
 
 def timing(plan: Plan) -> Timing:
-    """Returns the default timing with the plan's overrides. Raises SubjectError for an unknown override. Members ask for
+    """Returns the default timing with the plan's overrides. Raises PluginError for an unknown override. Members ask for
     probation and send probes only if the plan says so, so that older plans keep the leaders with which they were saved."""
     found = subjects.timing_of(plan, Timing, "BFT")
     return replace(found, probation_height=plan.timing.get("probation_height", 0), probe=plan.timing.get("probe", 0))
@@ -66,7 +66,7 @@ def seated(
 
 
 def planned(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan, on_sign: OnSign | None = None) -> Core:
-    """Returns the core of a node with the settings of a plan and simulated keys. Raises SubjectError if the plan has an unknown
+    """Returns the core of a node with the settings of a plan and simulated keys. Raises PluginError if the plan has an unknown
     timing, or an invalid committee (how many nodes may fail, and how many of these may be Byzantine)."""
     is_watched = any(fault.kind == AIMED for fault in plan.schedule)  # in other runs, that would only cost time
     seat = byzantine.seat_of(node, members, plan, on_sign if is_watched else None)
@@ -87,7 +87,7 @@ def _with_domains(committee: Committee, plan: Plan) -> Committee:
 
 
 def byzantine_strategy(world: BaseWorld, node: NodeId, name: str, rng: Random) -> ByzantineStrategy:
-    """Returns the strategy called `name`, which changes what a Byzantine node sends. Raises SubjectError for an unknown name."""
+    """Returns the strategy called `name`, which changes what a Byzantine node sends. Raises PluginError for an unknown name."""
     own = byzantine.context_of(world, node, rng)
     own = replace(own, committee=_with_domains(own.committee, world.plan), timing=timing(world.plan))
     lineage = world.lineage

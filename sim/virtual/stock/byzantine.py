@@ -10,7 +10,7 @@ from consensus.bft.committee import Committee, CommitteeError
 from consensus.core import Core, CoreAbilities, NodeId
 from consensus.hashing import SHA256
 from consensus.seat import OnSign, Seat
-from node.io.config.plugins import ProtocolDescription, byzantine_budget_of, byzantine_quorum_of
+from node.io.config.plugins import PluginError, ProtocolDescription, byzantine_budget_of, byzantine_quorum_of
 from node.machine import MachineAbilities
 from node.state.signed_requests import RequestCheck, nonce_batch
 from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy
@@ -24,7 +24,7 @@ from sim.virtual.clients.bft_client import BftClient
 from sim.virtual.oracles.byzantine import NearForks, SignedLog, TrueAges
 from sim.virtual.oracles.slots import OneValuePerSlot
 from sim.virtual.plan import Plan
-from sim.virtual.subjects import ProtocolSubject, SubjectError
+from sim.virtual.subjects import ProtocolSubject
 
 
 def requests(plan: Plan) -> RequestCheck:
@@ -37,11 +37,11 @@ def requests(plan: Plan) -> RequestCheck:
 
 
 def committee_of(members: Sequence[NodeId], plan: Plan) -> Committee:
-    """Returns the committee of a plan. Raises SubjectError if it has too few members for the faults that it is to tolerate."""
+    """Returns the committee of a plan. Raises PluginError if it has too few members for the faults that it is to tolerate."""
     try:
         return committee(members, plan.committee)
     except CommitteeError as error:
-        raise SubjectError(f"committee: {error}") from None
+        raise PluginError(f"committee: {error}") from None
 
 
 def _notary(members: Sequence[NodeId], plan: Plan) -> Notary:
@@ -49,7 +49,7 @@ def _notary(members: Sequence[NodeId], plan: Plan) -> Notary:
 
 
 def seat_of(node: NodeId, members: Sequence[NodeId], plan: Plan, on_sign: OnSign | None = None) -> Seat:
-    """Returns a member's seat, with simulated keys. Raises SubjectError."""
+    """Returns a member's seat, with simulated keys. Raises PluginError."""
     keyring = _notary(members, plan).keyring(node)
     return Seat(node, committee_of(members, plan), keyring, requests(plan).check, on_sign)
 
@@ -101,10 +101,10 @@ def context_of(world: BaseWorld, node: NodeId, rng: Random) -> ByzantineContext:
 
 
 def strategy_class(protocol: str, name: str) -> type[ByzantineStrategy]:
-    """Raises SubjectError if the protocol has no strategy of this name."""
+    """Raises PluginError if the protocol has no strategy of this name."""
     known = strategies_of(protocol)
     if name not in known:
-        raise SubjectError(f"no strategy {name!r} for Byzantine nodes; known: {', '.join(known)}")
+        raise PluginError(f"no strategy {name!r} for Byzantine nodes; known: {', '.join(known)}")
     return known[name]
 
 

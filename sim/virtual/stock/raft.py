@@ -20,7 +20,7 @@ from sim.virtual.subjects import ProtocolSubject, timing_of
 
 
 def raft_timing(plan: Plan) -> Timing:
-    """Returns the default timing with the plan's overrides. Raises SubjectError for an unknown override."""
+    """Returns the default timing with the plan's overrides. Raises PluginError for an unknown override."""
     return timing_of(plan, Timing, "Raft")
 
 

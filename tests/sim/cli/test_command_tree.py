@@ -102,14 +102,11 @@ def test_no_help_shows_a_missing_bound() -> None:
     assert [words for words in TREE if "=None" in help_of(words)] == []
 
 
-def test_old_spellings_are_the_same_commands_but_are_not_offered() -> None:
-    old = {f"cluster {name}": f"model {name}" for name in entries(model_commands.SECTIONS)} | {"drill clean": "clean"}
-    assert len(old) >= 14
-    for before, now in old.items():
-        assert TREE[before] is TREE[now]
-        group, name = before.split()
-        assert f"\n  {name} " not in help_of(group)
-        assert name not in [item.value for item in GROUPS[group].shell_complete(click.Context(GROUPS[group]), name)]
+def test_every_command_is_in_one_place_and_is_listed_there() -> None:
+    commands = [command for command in TREE.values() if not isinstance(command, click.Group)]
+    assert len(set(commands)) == len(commands)
+    for words, group in GROUPS.items():
+        assert [name for name in group.list_commands(click.Context(group)) if f"\n  {name} " not in help_of(words)] == []
 
 
 def test_no_message_or_page_uses_an_old_spelling() -> None:
@@ -133,8 +130,7 @@ def test_with_json_every_command_reports_a_wrong_option_with_its_exit_code(call:
         code, printed = call(f"{words} --json --no-such-option")
         answer = json.loads(printed)
         assert "--no-such-option" in answer.pop("error"), words
-        released = {"code": 2} if words.startswith(("cluster", "model")) else {}
-        assert (code, answer) == (2, {"exit_code": 2, **released}), words
+        assert (code, answer) == (2, {"exit_code": 2}), words
 
 
 @pytest.mark.parametrize(
@@ -180,12 +176,10 @@ def test_partition_disk_starts_the_same_crash_test(call: Any, monkeypatch: pytes
 @pytest.mark.parametrize(
     ("program", "begins"), [("ridethrough", "`ridethrough"), (ROOT / "scripts/cluster.py", "-m ridethrough")]
 )
-def test_a_hint_names_a_command_of_the_model_by_its_new_spelling(
-    monkeypatch: pytest.MonkeyPatch, program: object, begins: str
-) -> None:
+def test_a_hint_names_a_command_of_the_model_with_its_tool(monkeypatch: pytest.MonkeyPatch, program: object, begins: str) -> None:
     monkeypatch.setattr(sys, "argv", [str(program)])
     monkeypatch.setattr(invocation, "_program", lambda path: path.name)
-    for written in ("`configure`", "`ridethrough cluster configure`", "`ridethrough model configure`"):
+    for written in ("`configure`", "`ridethrough model configure`"):
         hint = invocation.runnable(written, ("up",), ("--folder", "x"), model_commands=("configure",))
         assert hint.endswith(f"{begins} model configure --folder x`")
 

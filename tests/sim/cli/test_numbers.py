@@ -36,8 +36,8 @@ CHECKED_LATER: Final = {
 OPEN_ENDED: Final = {
     "cluster cut": "--seed",
     "cluster logs": "-n",
-    **dict.fromkeys(("model import", "cluster import"), "--least --min-rating"),
-    **dict.fromkeys(("model evaluate", "cluster evaluate"), "--least --min-rating --questions"),
+    "model import": "--least --min-rating",
+    "model evaluate": "--least --min-rating --questions",
     "drill explore": "--stop-after --budget",
     "partition explore": "--seeds --minutes --stop-after",
     "partition exhaust": "--seconds",

@@ -11,6 +11,7 @@ from whole_protocols import HasAnAttributeReceiving
 
 from consensus.core import CoreAbilities
 from node import kv
+from node.io.config.plugins import PluginError
 from ridethrough import ClusterError, VirtualCluster, World
 from sim.cli.drill.command import main as drill
 from sim.cli.partition import explore, single_run
@@ -139,7 +140,7 @@ def test_without_a_declaration_full_runs_keep_their_faults():
 
 
 def test_a_drift_that_is_no_share_is_refused():
-    with pytest.raises(subjects.SubjectError, match=r"ridethrough_max_drift.*such as 0\.05.*not 5"):
+    with pytest.raises(PluginError, match=r"ridethrough_max_drift.*such as 0\.05.*not 5"):
         subjects.protocol(spec("DriftInPercent"))
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from node.io.config.plugins import PluginError
 from sim.engine import EngineError
 from sim.engine.sources import OtherSources, fingerprint
 from sim.explore import request as requests
@@ -29,7 +30,6 @@ from sim.virtual.faults import catalogue
 from sim.virtual.net.network import STORM_MESSAGES
 from sim.virtual.records.result import CRASH
 from sim.virtual.records.trace import Trace
-from sim.virtual.subjects import SubjectError
 from sim.virtual.world import World
 
 pytestmark = pytest.mark.process
@@ -179,27 +179,27 @@ def test_the_fingerprint_covers_plugin_modules(tmp_path: Path, monkeypatch: pyte
 @pytest.mark.parametrize(
     ("request_", "error", "words"),
     [
-        (Request(Options(protocol="paxos")), SubjectError, "paxos"),
-        (Request(Options(machine="nowhere:Machine")), SubjectError, "cannot import nowhere"),
+        (Request(Options(protocol="paxos")), PluginError, "paxos"),
+        (Request(Options(machine="nowhere:Machine")), PluginError, "cannot import nowhere"),
         (Request(Options(kinds=("flood",))), FaultError, "no fault 'flood'"),
         (Request(Options(kinds=("kill",), without=("kill",))), FaultError, "--fault kill: this fault is impossible"),
-        (Request(Options(oracles=("sim.virtual.oracles.standard:Nothing",))), SubjectError, "Nothing"),
-        (Request(plugins=("nowhere_at_all",)), SubjectError, "--plugin nowhere_at_all"),
-        (Request(faults=("picky_oracle:NobodyDies",)), SubjectError, "expected a sim.virtual.faults.kind.Kind"),
-        (Request(Options(protocol="bft", nodes=1)), SubjectError, "bft needs at least 2 nodes, not 1"),
-        (Request(Options(protocol="os:path")), SubjectError, "but it is a module"),
-        (Request(Options(protocol="json:JSONDecoder")), SubjectError, r"cannot be made with \(node, members, rng\)"),
-        (Request(Options(protocol="collections:namedtuple")), SubjectError, "protocol 'collections:namedtuple'"),
-        (Request(Options(protocol="..:x")), SubjectError, "'..' is not the name of a module"),
-        (Request(Options(oracles=("json:JSONDecoder",))), SubjectError, "derived from sim.virtual.oracles.oracle.Oracle"),
-        (Request(Options(oracles=("sim.virtual.plan:Plan",))), SubjectError, "not a type Plan"),
-        (Request(Options(machine="brought_badly:Machine")), SubjectError, "it raised ZeroDivisionError"),
-        (Request(plugins=("brought_badly",)), SubjectError, "--plugin brought_badly: .*it raised ZeroDivisionError"),
-        (Request(plugins=("..",)), SubjectError, r"--plugin \.\.: '\.\.' is not the name of a module"),
-        (Request(plugins=("",)), SubjectError, "--plugin: '' is not the name of a module"),
+        (Request(Options(oracles=("sim.virtual.oracles.standard:Nothing",))), PluginError, "Nothing"),
+        (Request(plugins=("nowhere_at_all",)), PluginError, "--plugin nowhere_at_all"),
+        (Request(faults=("picky_oracle:NobodyDies",)), PluginError, "expected a sim.virtual.faults.kind.Kind"),
+        (Request(Options(protocol="bft", nodes=1)), PluginError, "bft needs at least 2 nodes, not 1"),
+        (Request(Options(protocol="os:path")), PluginError, "but it is a module"),
+        (Request(Options(protocol="json:JSONDecoder")), PluginError, r"cannot be made with \(node, members, rng\)"),
+        (Request(Options(protocol="collections:namedtuple")), PluginError, "protocol 'collections:namedtuple'"),
+        (Request(Options(protocol="..:x")), PluginError, "'..' is not the name of a module"),
+        (Request(Options(oracles=("json:JSONDecoder",))), PluginError, "derived from sim.virtual.oracles.oracle.Oracle"),
+        (Request(Options(oracles=("sim.virtual.plan:Plan",))), PluginError, "not a type Plan"),
+        (Request(Options(machine="brought_badly:Machine")), PluginError, "it raised ZeroDivisionError"),
+        (Request(plugins=("brought_badly",)), PluginError, "--plugin brought_badly: .*it raised ZeroDivisionError"),
+        (Request(plugins=("..",)), PluginError, r"--plugin \.\.: '\.\.' is not the name of a module"),
+        (Request(plugins=("",)), PluginError, "--plugin: '' is not the name of a module"),
         (
             Request(Options(oracles=("brought_badly_too:Unmade",))),
-            SubjectError,
+            PluginError,
             "the simulation cannot be created with the given plugins",
         ),
     ],

@@ -102,7 +102,7 @@ def test_a_fault_has_an_effect_and_everything_is_restored_when_it_ends(name: str
         before = changeable_state(world)
         fault = Fault(0, name, 0, 0, KINDS[name].draw(Random(f"{name}/{seed}"), TOPOLOGY))
         running = play(world, fault)
-        bites |= running.bites
+        bites |= running.effects
         after = changeable_state(world)
         left = {key: (before[key], after[key]) for key in before if before[key] != after[key]}
         assert not left, f"{fault} leaves {left}"

@@ -27,12 +27,13 @@ from sim.cli.cluster.status import evidence
 from sim.faults.byzantine.base import ByzantineContext, Send
 from sim.faults.byzantine.lie_counts import LIES_FILE, Lies, read_lies
 from sim.faults.byzantine.strategy import Strategy
-from sim.local import LocalCluster, adversary, operate
+from sim.local import adversary, operate
 from sim.local.adversary import LyingNode, make_strategy
 from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
+from sim.script import LocalCluster
 
 SETTINGS = {"storage": {"reserve_bytes": 0}, "timing": {"round_ms": 100, "idle_ms": 50}}
 

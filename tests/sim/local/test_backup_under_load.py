@@ -14,7 +14,8 @@ from node.admin.backup import bft_backup, bft_download, download
 from node.io.client import file as client_file
 from node.io.server.machines import make_machine
 from node.state.state import ReplicatedState
-from sim.local import LocalCluster, disaster, operate
+from sim.local import disaster, operate
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.slow
 

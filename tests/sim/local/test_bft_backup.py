@@ -27,8 +27,9 @@ from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.io.server.recovery import NodeFailed, recover
 from node.storage import first_state, snapshot
 from sim.cli.cluster.admin import recover as recover_command
-from sim.local import LocalCluster, disaster
+from sim.local import disaster
 from sim.local.folder import layout
+from sim.script import LocalCluster
 
 SETTINGS = {"storage": {"snapshot_bytes": 1 << 17, "reserve_bytes": 0}, "timing": {"idle_ms": 50}}
 VALUE = b"v" * 4000

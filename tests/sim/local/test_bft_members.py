@@ -24,9 +24,10 @@ from node.io.config import committees
 from node.io.config import file as config_file
 from node.io.security import keys
 from node.io.security.revocation import read_revoked
-from sim.local import LocalCluster, committee, disaster, members, operate
+from sim.local import committee, disaster, members, operate
 from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder
+from sim.script import LocalCluster
 
 AGREED = "agreed"
 """The folder in which the invented nodes keep their committees, so that these outlive a killed command."""

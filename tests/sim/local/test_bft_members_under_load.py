@@ -22,8 +22,9 @@ from node.io.client import file as client_file
 from node.io.config import file as config_file
 from node.io.security.revocation import read_revoked
 from node.ranking import commands
-from sim.local import LocalCluster, access
+from sim.local import access
 from sim.local.folder import layout
+from sim.script import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 

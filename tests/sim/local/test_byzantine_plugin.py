@@ -27,11 +27,12 @@ from sim.cli.bench.wan import usual_setup
 from sim.drill.run import run_drill
 from sim.examples.simplex import ReadReply, ReadRequest, Simplex
 from sim.faults.byzantine.lie_counts import LIES_FILE
-from sim.local import LocalCluster, access, operate
+from sim.local import access, operate
 from sim.local.adversary import LyingNode
 from sim.local.folder import layout
 from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError
+from sim.script import LocalCluster
 from sim.script.leaders import switch_leaders
 from sim.virtual.drills.scenario_plan import plan_of
 from tests.support import wordy_simplex

@@ -25,9 +25,10 @@ from node.replica import repair
 from node.state.blocks import PLACES, commands_group, encode_block, open_group
 from node.storage.journal import Journal
 from node.storage.segment import Identity
-from sim.local import LocalCluster, disaster
+from sim.local import disaster
 from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder
+from sim.script import LocalCluster
 
 
 def stopped_cluster(folder: Path, **terms: list[int]) -> LocalClusterFolder:

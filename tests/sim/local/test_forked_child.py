@@ -13,7 +13,7 @@ from forking import WITH_THREADS, child, in_child
 
 from node import kv
 from node.protocol import Consistency
-from sim.local import LocalCluster
+from sim.script import LocalCluster
 
 pytestmark = [pytest.mark.process, WITH_THREADS]
 

@@ -13,7 +13,7 @@ from node.protocol import Consistency
 from node.storage.journal import first_segment, segment_name
 from node.storage.segment import Identity
 from sim.cli.cluster.status import alarms
-from sim.local import LocalCluster
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.slow
 

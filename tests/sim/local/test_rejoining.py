@@ -14,7 +14,8 @@ from node.admin.members.rejoining import count_signing, instructions, require_qu
 from node.io.server.command import main
 from node.kv import get, put
 from node.protocol import Consistency
-from sim.local import LocalCluster, rejoining
+from sim.local import rejoining
+from sim.script import LocalCluster
 
 SIGNS: Any = {"facts": {"rejoining": False}, "storage_stalled": False}
 

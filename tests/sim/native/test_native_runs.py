@@ -224,14 +224,6 @@ def test_compiled_and_interpreted_messages_accept_the_same_values() -> None:
     assert sum(line.startswith("5 AppendEntries") for line in native) == 1
 
 
-def test_compiled_modules_have_their_old_paths_and_names() -> None:
-    program = (
-        "from sim.native import use; assert use() == 'native'; import consensus.raft.core, consensus.raft.election as new; "
-        "from consensus.raft.electing import Electing; print(Electing is new.Election, new.__file__.endswith('.py'))"
-    )
-    assert python("-c", program).split() == ["True", "False"]
-
-
 def test_a_written_snapshot_is_freed_without_the_garbage_collector() -> None:
     """A node that only learns makes few objects, so the collector comes too rarely to free a copy of the model in a cycle."""
     assert python("-c", SNAPSHOT).split() == ["2", "0"]

@@ -18,8 +18,9 @@ from real_node import RealNode, wait_until
 
 from node import Consistency, kv
 from node.admin.deployment import files as deployment
-from node.io.client import NodeUnavailable, SyncClient
+from node.io.client import SyncClient
 from node.io.client import file as client_file
+from node.io.client.types import NodeUnavailable
 from node.io.config import committees
 from node.io.config import file as config_file
 from sim.local.folder.layout import find_ports

@@ -8,7 +8,7 @@ import pytest
 
 from node import Consistency
 from node.ranking import queries
-from sim.local import LocalCluster
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.slow
 

@@ -24,7 +24,7 @@ from standin_cluster import SMALL, STANDIN
 
 from node import kv
 from node.admin import blocking
-from sim.local import ClusterError, LocalCluster, WaitTimeout
+from sim.local import ClusterError
 from sim.local.conclusions import leader_in
 from sim.local.drill_world import attached
 from sim.local.folder import layout
@@ -32,6 +32,7 @@ from sim.local.folder.ports import HOST
 from sim.local.process import is_alive, wait_gone
 from sim.local.results import LinkFault
 from sim.local.supervisor.control import Control
+from sim.script import LocalCluster, WaitTimeout
 
 ROOT = Path(__file__).parents[3]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT)}
@@ -262,7 +263,7 @@ def test_a_cluster_with_a_plugin_starts_again_with_its_data_and_works_inside_tri
 @pytest.mark.parametrize("then", ["pass", "cluster.down()"])
 def test_nothing_is_left_of_a_temporary_cluster_whose_program_is_killed(then):
     program = (
-        f"import sys; from sim.local import LocalCluster; cluster = LocalCluster(nodes=2, settings={SMALL});"
+        f"import sys; from sim.script import LocalCluster; cluster = LocalCluster(nodes=2, settings={SMALL});"
         f"cluster.up(wait=0, node_command={STANDIN}); print(cluster.folder, flush=True); "
         f"input(); {then}; print(flush=True); input()"
     )

@@ -16,6 +16,7 @@ from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.core import BftCore
 from consensus.bft.storage.sources import Sources
 from consensus.bft.voter import Voter
+from node.io.config.plugins import PluginError
 from node.io.config.plugins import byzantine_budget_of as budget
 from node.io.config.plugins import byzantine_quorum_of as quorum
 from node.protocol import Introduce, Outcome, Refused, SessionOpened, SignedSubmit
@@ -26,7 +27,6 @@ from sim.faults.fault import Fault, FaultError
 from sim.virtual.clients.bft_client import BftClient
 from sim.virtual.plan import Load, Plan, dumps
 from sim.virtual.records.result import RunResult
-from sim.virtual.subjects import SubjectError
 from sim.virtual.world import World, observed
 
 pytestmark = pytest.mark.simulation
@@ -150,11 +150,11 @@ def test_unknown_strategies_and_protocols_that_tolerate_no_byzantine_node_are_re
         run(lying("charm"))
     world = observed(QUICK)
     assert world.protocol.liar is not None
-    with pytest.raises(SubjectError, match="no strategy 'charm' for Byzantine nodes; known: silent"):
+    with pytest.raises(PluginError, match="no strategy 'charm' for Byzantine nodes; known: silent"):
         world.protocol.liar(world, "n1", "charm", Random(1))
     with pytest.raises(FaultError, match="the protocol raft does not tolerate Byzantine nodes"):
         observed(dataclasses.replace(QUICK, protocol="raft", timing={}, schedule=(lying("silent"),))).run()
-    with pytest.raises(SubjectError, match="unknown 'hop'; BFT knows"):
+    with pytest.raises(PluginError, match="unknown 'hop'; BFT knows"):
         observed(dataclasses.replace(QUICK, timing={"hop": 1}))
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from consensus.core import NEVER, Out
 from consensus.raft import RaftCore
+from node.io.config.plugins import PluginError
 from node.kv import KvMachine
 from node.protocol import Code, Refused
 from sim.explore.swarm import Options, draw
@@ -21,7 +22,7 @@ from sim.virtual.phases import final_checks
 from sim.virtual.plan import Load, Plan, dumps, loads
 from sim.virtual.records.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
 from sim.virtual.records.trace import Trace
-from sim.virtual.subjects import KvWorkload, SubjectError
+from sim.virtual.subjects import KvWorkload
 from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
@@ -301,11 +302,11 @@ def test_a_protocol_without_its_own_oracles_is_checked_by_the_entries_that_its_n
 @pytest.mark.parametrize(
     ("plan", "error", "words"),
     [
-        (Plan(1, protocol="paxos"), SubjectError, "give 'raft' or module:Class"),
-        (Plan(1, protocol="no.such.module:X"), SubjectError, "cannot import no.such.module"),
-        (Plan(1, machine="brought:Nobody"), SubjectError, "brought has no 'Nobody'"),
-        (Plan(1, machine="brought:Mute"), SubjectError, "a machine needs `workload"),
-        (Plan(1, oracles=("brought",)), SubjectError, "no oracle 'brought'"),
+        (Plan(1, protocol="paxos"), PluginError, "give 'raft' or module:Class"),
+        (Plan(1, protocol="no.such.module:X"), PluginError, "cannot import no.such.module"),
+        (Plan(1, machine="brought:Nobody"), PluginError, "brought has no 'Nobody'"),
+        (Plan(1, machine="brought:Mute"), PluginError, "a machine needs `workload"),
+        (Plan(1, oracles=("brought",)), PluginError, "no oracle 'brought'"),
         (Plan(1, schedule=(Fault(0, "kil", 1, 2),)), FaultError, "did you mean 'kill'"),
     ],
 )
@@ -315,9 +316,9 @@ def test_a_plan_that_cannot_be_run_is_refused_with_the_reason(plan: Plan, error:
 
 
 def test_a_timing_that_raft_does_not_know_is_refused() -> None:
-    with pytest.raises(SubjectError, match="timing: unknown 'patience'; Raft knows"):
+    with pytest.raises(PluginError, match="timing: unknown 'patience'; Raft knows"):
         observed(replace(SHORT, timing={"patience": 3}))
-    with pytest.raises(SubjectError, match=r"settings: .*unexpected keyword argument 'patience'"):
+    with pytest.raises(PluginError, match=r"settings: .*unexpected keyword argument 'patience'"):
         observed(replace(SHORT, settings={"patience": 3}))
 
 

@@ -13,7 +13,7 @@ import pytest
 from node.admin.interactions.reader import Interaction
 from node.io.client import SyncClient
 from node.protocol import Consistency
-from sim.local import LocalCluster
+from sim.script import LocalCluster
 from sim.workload import movielens
 from sim.workload.baselines import LAST, SHRINK, baselines, recently_popular, windows
 from sim.workload.evaluation import ITEM_KNN, POPULARITY, RECENTLY_POPULAR, Estimate, Evaluation, Trial, Verdict, estimates

@@ -71,9 +71,6 @@ class DiskFault:
         if self.by is not None:
             self.by(what)
 
-    bite = took_effect
-    """Another name of `took_effect`."""
-
 
 class WriteError(DiskFault):
     """EIO on operations that change a file or a name. Whole sectors at the beginning of a failed append may have been written."""

@@ -257,11 +257,6 @@ class MemoryDisk:
         return self._failed
 
     @property
-    def bites(self) -> Counter[str]:
-        """Another name of `effects`."""
-        return self.effects
-
-    @property
     def unsynced_bytes(self) -> int:
         """Number of written bytes that are not synced."""
         total = 0

@@ -71,7 +71,7 @@ class Cluster:
         self.index += 1
         (result,) = self.machine.apply([command])
         if commands.decode_result(result).fields[0]:
-            _, _, first, users, items, values = commands.decode(command, self.machine.settings)
+            _, _, first, users, items, values = commands.decode(command)
             assert first == self.recorded.total()
             self.recorded.update(zip(users, items, values, strict=True))
         return result

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from installing import ROOT, find_python, install, run
 
-from sim.local import LocalCluster
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.slow
 

@@ -26,8 +26,8 @@ from node.io.http.api import Limits, serve_http
 from node.io.monitoring.metrics import Metrics
 from node.io.security import certificates
 from node.protocol import Code, QueryRefused
-from sim.local import LocalCluster
 from sim.local.folder.ports import HOST, find_row
+from sim.script import LocalCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("nginx"), reason="needs Debian's package nginx")]
 

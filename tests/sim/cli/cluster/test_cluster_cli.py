@@ -21,10 +21,10 @@ from node.io.disk.file_disk import FileDisk
 from node.storage.journal import Journal
 from node.storage.segment import Identity
 from sim.cli.cluster.start_stop import EXAMPLE_REQUEST
-from sim.local import LocalCluster
 from sim.local.folder import layout
 from sim.local.process import is_alive
 from sim.local.supervisor.control import Control
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.process
 
@@ -197,7 +197,7 @@ def test_invalid_input_is_reported_in_one_line_with_its_exit_code(cli: Cli, args
     assert done.stderr.count("\n") == 1
     answer = json.loads(done.stdout)
     assert text in answer["error"]
-    assert answer["code"] == answer["exit_code"] == code
+    assert answer["exit_code"] == code
 
 
 def test_a_rank_request_that_no_node_answers_has_its_own_exit_code_and_says_why(cli: Cli) -> None:

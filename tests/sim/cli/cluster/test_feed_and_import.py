@@ -30,11 +30,12 @@ from node.ranking.ids import stored
 from node.ranking.queries import MODEL, POPULARITY
 from sim.check.audit.audit import ArchivedLog
 from sim.check.run.replicated import NodeState
-from sim.cli.cluster.command import start
-from sim.local import LocalCluster, operate
+from sim.cli.model.command import start
+from sim.local import operate
 from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder
 from sim.local.supervisor.control import Control
+from sim.script import LocalCluster
 from sim.workload import movielens
 
 pytestmark = pytest.mark.process
@@ -54,10 +55,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalClusterFo
 
 
 def run(cluster: LocalClusterFolder, *args: str) -> Any:
-    """Run a command of scripts/cluster.py in this process. Returns its JSON output."""
+    """Run a command of `ridethrough model` in this process. Returns its JSON output."""
     out, err = io.StringIO(), io.StringIO()
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
-        patch.setattr(sys, "argv", ["cluster.py", *args, "--folder", str(cluster.folder), "--json"])
+        patch.setattr(sys, "argv", ["ridethrough", *args, "--folder", str(cluster.folder), "--json"])
         with pytest.raises(SystemExit) as end:
             start()
     assert not end.value.code, err.getvalue()
@@ -153,7 +154,7 @@ def recorded(cluster: LocalClusterFolder, source: str) -> Counter[tuple[Any, Any
     found: Counter[tuple[Any, Any]] = Counter()
     for entry in log:
         for effect in state.apply(entry):
-            fields = commands.decode(effect.command, RankingMachine().settings) if effect.command else [None]
+            fields = commands.decode(effect.command) if effect.command else [None]
             if fields[0] == Kind.IMPORT and fields[1] == source and commands.decode_result(effect.result).fields[0]:
                 found.update(zip(fields[3], fields[4], strict=True))
     assert log.complete
@@ -203,7 +204,7 @@ def test_an_import_for_which_the_model_has_no_room_is_refused_before_its_first_r
 
 
 def test_a_dry_run_shows_the_rows_of_standard_input_without_a_cluster(tmp_path):
-    line = [sys.executable, "-m", "sim.cli", "cluster", "import", "-", "--dry-run", "--min-rating", "3", "--time", "4", "--json"]
+    line = [sys.executable, "-m", "sim.cli", "model", "import", "-", "--dry-run", "--min-rating", "3", "--time", "4", "--json"]
     done = subprocess.run(
         line, input="1::2::5::978300760\n1::3::1::978300700\n1::4::3::978300000\n", cwd=tmp_path, text=True, capture_output=True
     )

@@ -6,7 +6,7 @@ import json
 import pytest
 from cluster_cli import Cli
 
-from sim.local import LocalCluster
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.process
 

@@ -14,7 +14,7 @@ from pyarrow import parquet
 
 from node.io.client import BadCommand, BadQuery, Declined
 from node.io.config import file as config_file
-from sim.local import LocalCluster
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.process
 

@@ -10,9 +10,10 @@ from script_inside import run_inside
 from node.admin.errors import ClusterError
 from node.io.config import file as config_file
 from node.io.config.config import Member
-from sim.local import LocalCluster, operate
+from sim.local import operate
 from sim.local.folder import layout
 from sim.local.supervisor.control import Control
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.process
 

@@ -14,9 +14,10 @@ from real_drills import assert_passed_or_machine_busy
 from script_inside import run_inside
 
 from sim.check.verdict import exit_code
+from sim.cli.clean import clean
 from sim.cli.drill.command import main as drill_command
 from sim.drill import run as drills
-from sim.local import LocalCluster
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.process
 
@@ -200,9 +201,9 @@ def test_a_delay_is_refused_for_namespaces_before_anything_starts(tmp_path: Path
 
 def test_after_clean_there_is_nothing_left_to_clean(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))  # other tests kill runs meanwhile
-    assert run_inside("drill.py", "clean").returncode in (0, 2)  # 2: there are namespaces to remove, but no permission
-    done = run_inside("drill.py", "clean", "--json")
-    assert (json.loads(done.stdout) == {"removed": []}) is (done.returncode == 0)
+    assert CliRunner().invoke(clean).exit_code in (0, 2)  # 2: there are namespaces to remove, but no permission
+    done = CliRunner().invoke(clean, ["--json"])
+    assert (json.loads(done.stdout) == {"removed": []}) is (done.exit_code == 0)
 
 
 PARTITION = """

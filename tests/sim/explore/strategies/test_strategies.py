@@ -138,7 +138,7 @@ class Counted(WorldMachine):
         super().teardown()
         self.seen["runs"] += 1
         self.seen["acknowledged"] += sum(operation.outcome == "ok" for operation in self.world.history)
-        self.seen["bites"] += sum(sum(running.bites.values()) for running in self.world.running)
+        self.seen["bites"] += sum(sum(running.effects.values()) for running in self.world.running)
         self.seen["restarts"] += sum(host.life for host in self.world.hosts.values()) - len(self.world.hosts)
 
 

@@ -104,7 +104,7 @@ def test_the_file_of_a_dead_supervisor_counts_for_nothing_even_if_another_proces
 
 def test_with_die_with_parent_all_processes_end_with_the_program_that_started_them(cluster: LocalClusterFolder) -> None:
     program = (
-        "import sys, time; from pathlib import Path; from sim.local import control;"
+        "import sys, time; from pathlib import Path; from sim.local.supervisor import control;"
         f"control.start(Path({str(cluster.folder)!r}), die_with_parent=True, node_command={STANDIN!r});"
         "print('up', flush=True); time.sleep(60)"
     )

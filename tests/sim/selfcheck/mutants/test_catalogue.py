@@ -155,22 +155,6 @@ def test_an_unknown_mutant_is_refused_with_the_nearest_name() -> None:
         load("paxos")
 
 
-@pytest.mark.parametrize(
-    ("file", "module"),
-    [
-        ("sim/virtual/network.py", "sim.virtual.net.network"),
-        ("node/ranking/turnover.py", "node.ranking.removal.turnover"),
-        ("consensus/raft/handover.py", "consensus.raft.extensions.leadership_transfer"),
-        ("consensus/bft/ledger.py", "consensus.bft.storage.ledger"),
-    ],
-)
-def test_a_users_mutant_may_name_a_file_by_its_path_in_an_earlier_release(file: str, module: str, tmp_path: Path) -> None:
-    own = tmp_path / "mine.toml"
-    own.write_text(f"[[mutant]]\nname = 'a'\nremoves = 'b'\nfile = '{file}'\nold = 'from typing'\nnew = '# gone'\n")
-
-    assert Finder(pick([str(own)])).modules == [module]
-
-
 def test_a_mutant_whose_old_text_is_not_in_the_source_is_refused() -> None:
     known = MUTANTS["votes-twice"]
     edit = type(known.edits[0])(known.edits[0].file, "this stands nowhere", "")
@@ -182,7 +166,12 @@ def test_a_mutant_whose_old_text_is_not_in_the_source_is_refused() -> None:
     ("file", "old", "named"),
     [
         pytest.param("consensus/raft/persistent.py", "if size > self.room:", "extensions/disk_space.py", id="moved"),
-        pytest.param("consensus/raft/handover.py", "now < self._asked_at + self._timeouts.ballot", "_timeouts.vote", id="edited"),
+        pytest.param(
+            "consensus/raft/extensions/leadership_transfer.py",
+            "now < self._asked_at + self._timeouts.ballot",
+            "_timeouts.vote",
+            id="edited",
+        ),
         pytest.param("consensus/raft/leader.py", "self._", "Add some of the code around it", id="ambiguous"),
     ],
 )

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from sim.cli.partition.sweep import EQUIVALENT, NOTICED, REFUTED, SURVIVED, _chosen, result_of, sweep
+from sim.cli.partition.sweep import EQUIVALENT, NOTICED, REFUTED, SURVIVED, result_of, sweep
 from sim.selfcheck.mutants import conditions, equivalent
 from sim.selfcheck.mutants.catalogue import ROOT
 from sim.selfcheck.mutants.unit_tests import Verdict, _compile
@@ -42,10 +42,6 @@ def test_a_change_survives_until_a_test_fails_or_hangs_because_of_it(tmp_path: P
     _, second = swept(tmp_path, hangs, "--again", str(tmp_path / "first.json"))
     assert len(second["changes"]) == first["counts"][SURVIVED]
     assert [row["result"] for row in second["changes"] if row["before"] == ENOUGH] == [NOTICED]
-
-
-def test_a_file_may_be_named_by_its_path_in_an_earlier_release() -> None:
-    assert {change.file for change in _chosen("raft", ["node/answers.py"], None)} == {"node/requests/queries.py"}
 
 
 def test_code_that_is_imported_through_a_link_is_changed_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

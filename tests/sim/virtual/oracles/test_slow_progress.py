@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from node.io.config.plugins import PluginError
 from sim.explore.request import Request
 from sim.explore.swarm import Options
 from sim.faults.fault import Fault
@@ -12,7 +13,6 @@ from sim.virtual import plan as plans
 from sim.virtual.oracles.slow_progress import FULLEST, OPERATIONS_JUDGED, STRETCHES_JUDGED, Bounds
 from sim.virtual.plan import Load, Plan
 from sim.virtual.records.result import RunResult
-from sim.virtual.subjects import SubjectError
 from sim.virtual.world import observed
 
 LOAD = Load(pause=(200_000, 400_000), queries=0.2, steady_bytes=100)
@@ -77,7 +77,7 @@ def test_fixed_time_outs_fail_on_late_links() -> None:
 
 
 def test_a_steady_load_needs_the_real_client() -> None:
-    with pytest.raises(SubjectError, match="project_client"):
+    with pytest.raises(PluginError, match="project_client"):
         observed(Plan(1, load=LOAD))
 
 

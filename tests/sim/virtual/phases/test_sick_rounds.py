@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from consensus.raft.extensions.slow_leader.detector import SlownessDetector
+from node.io.config.plugins import PluginError
 from sim.explore.shrink import plainer, shorter
 from sim.explore.swarm import draw
 from sim.faults.fault import Fault, ScheduleError
@@ -14,7 +15,6 @@ from sim.virtual.faults.sickness import LATE, Sickness
 from sim.virtual.phases.sick_rounds import JUDGED, SKIPPED
 from sim.virtual.plan import SICK_ROUNDS, LinkProperties, Plan, dumps, loads
 from sim.virtual.records.result import OK
-from sim.virtual.subjects import SubjectError
 from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
@@ -93,7 +93,7 @@ def test_pulses_only_add_to_what_a_seed_draws():
 
 
 def test_a_world_refuses_rounds_without_pulses():
-    with pytest.raises(SubjectError, match="pulse"):
+    with pytest.raises(PluginError, match="pulse"):
         observed(Plan(1, sick_rounds=("leader",)))
 
 
