@@ -2,6 +2,7 @@
 
 import ast
 import importlib
+import inspect
 import pkgutil
 import re
 import subprocess
@@ -76,9 +77,22 @@ def test_the_page_lists_each_name_of_the_front_door_once():
 
 
 def test_the_front_door_has_no_other_names():
-    names = {name for name in dir(ridethrough) if not name.startswith("_")} - {"pytest_plugin"}
+    names = {name for name in dir(ridethrough) if name[0].isalpha()} - {"pytest_plugin"}  # pytest adds names with `@`
 
     assert names | {"__version__"} == {*ridethrough.__all__, *MODULES}
+
+
+def test_the_signature_of_every_public_function_and_method_can_be_inspected():
+    """`inspect.signature` evaluates annotations, and so fails for a name that is imported only for type checkers."""
+    public = [attrgetter(name)(ridethrough) for name in listed(PAGE)]
+    members = [member for one in filter(inspect.isclass, public) for member in inspect.getmembers(one)]
+    methods = [method for name, method in members if name == "__init__" or not name.startswith("_")]
+
+    functions = list(filter(inspect.isfunction, [*public, *methods]))
+
+    assert len(functions) > 300
+    for function in functions:
+        inspect.signature(function)
 
 
 def test_a_newcomer_sees_about_twenty_names_first():

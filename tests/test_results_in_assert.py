@@ -4,6 +4,7 @@ import dataclasses
 import inspect
 import re
 import sys
+from annotationlib import Format, get_annotations
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -152,14 +153,14 @@ def test_the_failure_of_a_history_is_true_if_there_is_one() -> None:
 def dataclasses_behind(thing: Any) -> list[type]:
     """Returns the dataclasses that a function returns, or that the fields and public methods of a class give."""
     if inspect.isfunction(thing):
-        annotations, members = [thing.__annotations__.get("return")], []
+        annotations, members = [get_annotations(thing, format=Format.STRING).get("return")], []
     elif inspect.isclass(thing):
-        annotations = list(inspect.get_annotations(thing).values())
+        annotations = list(get_annotations(thing, format=Format.STRING).values())
         members = [getattr(member, "fget", member) for name, member in vars(thing).items() if not name.startswith("_")]
     else:
         return []
     # Annotations cannot be evaluated, because some names are imported only for type checkers.
-    named = [vars(sys.modules[thing.__module__]).get(word) for word in re.findall(r"\w+", str(annotations))]
+    named = [getattr(sys.modules[thing.__module__], word, None) for word in re.findall(r"\w+", str(annotations))]
     indirect = [kind for member in filter(inspect.isfunction, members) for kind in dataclasses_behind(member)]
     return [*filter(dataclasses.is_dataclass, named), *indirect]
 

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 from types import ModuleType
-from typing import Final
+from typing import Any, Final
 
 from node.installation import COMPILED_FOLDER
 from node.io.documents import read_toml
@@ -41,7 +41,7 @@ class NativeFinder(importlib.abc.MetaPathFinder):
         found = self.files.get(fullname)
         if found is None:
             return None
-        loader = importlib.machinery.ExtensionFileLoader(fullname, found)
+        loader: Any = importlib.machinery.ExtensionFileLoader(fullname, found)
         return importlib.util.spec_from_file_location(fullname, found, loader=loader)
 
 

@@ -260,8 +260,8 @@ def attached(cluster_folder: Path, folder: Path) -> Iterator[LocalDrillWorld]:
 _CREATE: Final = """
 import sys
 from pathlib import Path
-from node.io.disk.file_disk import FileDisk
-from node.storage.journal import Identity, Journal
+from node.io.disk import FileDisk
+from node.journal import Identity, Journal
 data, marks_folder, cluster, node = sys.argv[1:]
 disk = FileDisk(Path(data), Path(marks_folder))
 disk.perform(Journal.create_ops(Identity(cluster, node), disk.journal_reserve(8 << 20)))

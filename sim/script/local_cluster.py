@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from typing import Any, Final, NoReturn, Self
 
 import trio
 
@@ -56,10 +56,7 @@ from sim.script.options import (
 )
 from sim.script.recording import Recording
 from sim.values import plain, plugin_folders
-
-if TYPE_CHECKING:
-    from sim.script.verification import Verification
-
+lazy from sim.script.verification import Verification
 
 _PORT_ATTEMPTS: Final = 3
 """How many sets of ports `up` tries for a new cluster."""

@@ -10,7 +10,7 @@ from release_samples import files, make_usable, unpack
 from node.io.config import file as config_file
 from node.io.config import plugins
 from node.io.config.stored_modules import MODULES_NOW
-from ridethrough import Oracle, World, run_drill
+from ridethrough import Oracle, run_drill, strategies
 from sim.virtual import plan, subjects
 
 RELEASE = "360b5e8b"
@@ -60,7 +60,7 @@ def test_the_oracles_that_a_plan_may_name_are_found(module):
 def test_a_plan_runs(file, names):
     stored = json.loads(files(RELEASE)[file][0]) | names
 
-    assert World(plan.loads(json.dumps(stored), file)).run().outcome == "ok"
+    assert strategies.run(plan.loads(json.dumps(stored), file))
 
 
 @pytest.mark.medium

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from consensus import wire
 from consensus.core import Core, NodeId
@@ -25,9 +25,7 @@ from node.machine import Machine, MachineMistake
 from node.methods.declaration import StateMachine, role_of
 from node.methods.machine import MethodMachine
 from node.state.checked_machine import OPTIONAL_METHODS, CheckedMachine
-
-if TYPE_CHECKING:
-    from consensus.seat import Seat
+lazy from consensus.seat import Seat
 
 FIRST_KIND: Final = wire.FIRST_PLUGIN_KIND
 """The messages of plugin protocols have kinds (type numbers) from here on (`consensus.wire`)."""
@@ -186,7 +184,6 @@ def _make_core(spec: str, found: Callable[..., Core], signature: str, *arguments
 def _trial_seat(members: Sequence[NodeId]) -> Seat:
     """Returns a seat of the first member with new keys, in order to find out whether a core can be made."""
     from consensus.bft.committee import Committee  # here, because a Raft node starts faster without these modules
-    from consensus.seat import Seat
     from node.io.security import keys
 
     key = keys.SigningKey()

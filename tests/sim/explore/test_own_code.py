@@ -175,7 +175,7 @@ def test_a_folder_provides_its_oracles_faults_and_themes(own: Path) -> None:
 
 @pytest.mark.parametrize("first", ["", "from __future__ import annotations\n"])
 def test_a_theme_is_found_however_its_type_is_written(own: Path, first: str) -> None:
-    code = "from sim.virtual.faults import themes\n\ndef calm(*_) -> themes.Theme:\n    return themes.Theme()\n"
+    code = "from sim.faults import themes\n\ndef calm(*_) -> themes.Theme:\n    return themes.Theme()\n"
     (own / "ideas.py").write_text(first + code)
     assert read_folder(own).themes == ("my_research.ideas:calm",)
 

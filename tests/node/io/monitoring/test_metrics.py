@@ -8,7 +8,11 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from node.io.monitoring.metrics import FSYNC_BUCKETS, Metrics
+from node.io.monitoring.metrics import FSYNC_BUCKETS, Metrics, samples
+from node.kv import KvMachine, put
+from node.protocol import Code, Submit
+from node.requests.writes import WriteBatcher
+from node.state.state import ReplicatedState
 
 STATUS: dict[str, Any] = {
     "facts": {"handover_hangs": None, "snapshots_differ": None},
@@ -237,3 +241,14 @@ def test_the_text_parses_and_the_reference_lists_every_metric(process: bool) -> 
     assert sorted(ours) == sorted(_documented())
     assert any(family.name.startswith("process_") for family in families) == process
     assert not [family.name for family in families if family.name.endswith("_created")]
+
+
+def test_the_metrics_of_pending_and_failed_proposals_count():
+    batcher = WriteBatcher("n1", ReplicatedState(KvMachine()), 20, 0)
+    good = put(b"a", b"b")
+    batcher.submit(1, Submit(session=1 << 40, low=0, seqs=[1, 2, 3], commands=[good, bytes(21), good]), "client/a")
+    batcher.refuse(Code.NOT_LEADER, "another node leads")
+    assert batcher.refused_commands == {"bad_command": 1, "not_leader": 2}
+    found = samples({"commands_refused": batcher.refused_commands, "last_index": 9, "applied_index": 6})
+    assert found["ridethrough_server_proposals_failed"] == [1, 2]
+    assert found["ridethrough_server_proposals_pending"] == [3]

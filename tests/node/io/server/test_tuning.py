@@ -9,7 +9,7 @@ pytestmark = pytest.mark.process
 
 SCRIPT = """
 import ctypes, os, platform
-from node.io import tuning
+from node.io.server import tuning
 expected = os.nice(1)
 accepted = tuning.ask_for_short_slices()
 found = ctypes.create_string_buffer(tuning._ATTRIBUTES.size)
@@ -31,7 +31,7 @@ def test_a_node_asks_for_short_slices_and_keeps_its_priority() -> None:
 
 FAULTS = """
 import resource, sys
-from node.io import tuning
+from node.io.server import tuning
 if sys.argv[1] == "keep" and not tuning.keep_free_memory():
     sys.exit()
 before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt

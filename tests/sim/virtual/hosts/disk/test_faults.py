@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -10,11 +11,15 @@ from hypothesis import strategies as st
 
 from node.disk import Append, Create, DiskError, NoSpace, Op, Remove, Rename, Sync, SyncDirectory, Truncate
 from sim.virtual.hosts.disk.faults import (
+    FOREVER,
     FullDisk,
+    Latency,
     LostWrite,
     LyingSync,
     MisdirectedWrite,
     ReadError,
+    SlowDisk,
+    Stall,
     SyncError,
     WriteError,
     make_unreadable,
@@ -363,3 +368,22 @@ def test_a_disk_whose_method_for_losing_bytes_is_replaced_loses_nothing() -> Non
         disk.perform([Create("a"), SyncDirectory(), Append("a", b"u" * 5000)])
         disk.cut(Random(seed))
         assert disk.read("a") == b"u" * 5000
+
+
+def test_a_simulated_disk_says_how_long_operations_take():
+    disk, rng = MemoryDisk(Latency(Random(1), low=100, high=100, tail=0.0, write=5, kib=2)), Random(2)
+    operations = (Append("a", bytes(2048)), Sync("a"))
+    assert [disk.delay(op) for op in operations] == [9, 100]
+    disk.lay(SlowDisk(rng, factor=3, low=1, high=1))
+    disk.lay(Stall(rng))
+    assert [disk.delay(op) for op in operations] == [28, FOREVER]
+    assert disk.effects == {"slow disk": 2, "stalled fsync": 1}
+
+
+def test_a_condition_of_a_disk_may_leave_out_the_optional_members():
+    disk = MemoryDisk()
+    free = disk.free()
+    disk.lay(SimpleNamespace(ops=(), perform=None, reading=None, delay=lambda disk, op, took: took + 7))
+    assert (disk.free(), disk.delay(Sync("a"))) == (free, 7)
+    disk.clear()
+    assert disk.delay(Sync("a")) == 0
