@@ -1,8 +1,7 @@
 """How the user has called this program, so that hints and replay lines can be copied and run.
 
-The ways are `ridethrough drill`, `python -m ridethrough drill`, `python -m sim.cli drill` and `python scripts/drill.py`. They are
-told apart by `sys.argv[0]`, which worker processes and the processes of mutants inherit. Programs that use the Python API get the
-first.
+The ways are `ridethrough drill`, `python -m ridethrough drill` and `python scripts/drill.py`. They are told apart by
+`sys.argv[0]`, which worker processes and the processes of mutants inherit. Programs that use the Python API get the first.
 """
 
 import os
@@ -51,8 +50,6 @@ def command(tool: str) -> str:
         return f"{python()} {quote(_relative(called.with_name(SCRIPTS[tool])))}"
     if by_script() or called.parts[-2:] == (PROGRAM, "__main__.py"):
         return f"{python()} -m {PROGRAM} {tool}"
-    if called.parts[-3:] == ("sim", "cli", "__main__.py"):
-        return f"{python()} -m sim.cli {tool}"
     return f"{_program(called) if called.name == PROGRAM else PROGRAM} {tool}"
 
 

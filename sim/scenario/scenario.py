@@ -11,7 +11,6 @@ import re
 from pathlib import Path
 from typing import Any, Final
 
-from consensus.bft.committee import committee_counts
 from node.formats import take_version
 from node.io.documents import read_text, read_toml
 from node.io.schema import Reader, shown, suggest
@@ -30,8 +29,6 @@ from sim.scenario.rules import (
 from sim.scenario.tables import (
     ALL,
     ANY_LOAD,
-    DAY,
-    HOUR_MS,
     HOUR_S,
     MAX_NODES,
     MEMBERS,
@@ -56,9 +53,9 @@ from sim.scenario.tables import (
 )
 
 __all__ = [
-    "ALL", "ANY_LOAD", "DAY", "FOLDER", "FORMAT", "HOUR_MS", "HOUR_S", "MAX_NODES", "MEMBERS", "OUTSIDE", "POISON",
+    "ALL", "ANY_LOAD", "FOLDER", "FORMAT", "HOUR_S", "MAX_NODES", "MEMBERS", "OUTSIDE", "POISON",
     "ByzantineNode", "ClusterShape", "PowerCut", "Protections", "Ranking", "Scenario", "ScenarioError", "ScenarioFault",
-    "ScenarioName", "ServiceThreshold", "Workload", "WriteLoad", "committee_counts", "deal", "from_values", "load", "name_of",
+    "ScenarioName", "ServiceThreshold", "Workload", "WriteLoad", "deal", "from_values", "load", "name_of",
     "names", "on_cluster", "path_of", "plugin_of", "read_as", "read_file", "serving_of", "source", "why_unsatisfiable",
     "with_machine", "with_protocol", "without_reference",
 ]  # fmt: skip

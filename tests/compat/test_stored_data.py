@@ -178,7 +178,7 @@ def test_scenarios_and_plans_are_read_whole(release, tmp_path):
 def test_saved_plans_run(release, tmp_path):
     unpack(release, tmp_path)
     for name in ("raft.json", "bft.json"):
-        done = run_inside("partition.py", "replay", name, "--json", folder=tmp_path)
+        done = run_inside("partition.py", "replay", str(tmp_path / name), "--json")
 
         assert done.returncode == 0, done.stderr
         assert json.loads(done.stdout)["outcome"] == "ok"

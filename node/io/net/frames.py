@@ -19,7 +19,7 @@ from consensus.core import RECEIVING_US
 from node.io.net.host_names import open_stream
 from node.io.net.intake import MESSAGE_COST_BYTES, Pace
 from node.io.net.memory import Account
-from node.io.security.certificates import CertificateError, Identity
+from node.io.security.certificates import Identity
 from node.io.security.credentials import Credentials
 from node.io.security.direct import Direct
 from node.io.security.tls import (
@@ -37,7 +37,6 @@ from node.io.security.tls import (
 from node.protocol import Goodbye
 
 __all__ = [
-    "CertificateError",
     "FrameError",
     "FrameStream",
     "Frames",

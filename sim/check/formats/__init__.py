@@ -4,8 +4,8 @@ Start with `load` in `readers.py`. `files.py` unpacks a file, `edn.py` and `log.
 operations.
 """
 
-from sim.check.formats.events import MODELS, Event, FormatError, LoadedHistory, pair
+from sim.check.formats.events import MODELS, FormatError, LoadedHistory
 from sim.check.formats.own import convert
-from sim.check.formats.readers import FORMATS, ORDERS, detect, load
+from sim.check.formats.readers import FORMATS, ORDERS, load
 
-__all__ = ["FORMATS", "MODELS", "ORDERS", "Event", "FormatError", "LoadedHistory", "convert", "detect", "load", "pair"]
+__all__ = ["FORMATS", "MODELS", "ORDERS", "FormatError", "LoadedHistory", "convert", "load"]

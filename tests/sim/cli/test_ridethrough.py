@@ -68,14 +68,7 @@ def test_bash_completes_tools_commands_options_and_choices(typed: str, offered: 
 
 @pytest.mark.process
 @pytest.mark.parametrize(
-    "called",
-    [
-        "ridethrough cluster",
-        "bin/ridethrough cluster",
-        "python -m ridethrough cluster",
-        "python -m sim.cli cluster",
-        "python scripts/cluster.py",
-    ],
+    "called", ["ridethrough cluster", "bin/ridethrough cluster", "python -m ridethrough cluster", "python scripts/cluster.py"]
 )
 def test_a_hint_names_the_command_as_it_was_called(called: str, tmp_path: Path) -> None:
     (tmp_path / "scripts").symlink_to(ROOT / "scripts")

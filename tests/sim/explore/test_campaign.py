@@ -276,7 +276,7 @@ def test_the_output_says_which_part_of_a_run_is_shown_and_why() -> None:
 
 
 def command(line: str) -> dict:
-    words = [sys.executable, "-m", "sim.cli", *shlex.split(line)[1:], "--json"]
+    words = [sys.executable, "-m", "ridethrough", *shlex.split(line)[1:], "--json"]
     return json.loads(subprocess.run(words, capture_output=True, timeout=120).stdout)
 
 

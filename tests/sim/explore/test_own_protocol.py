@@ -121,7 +121,9 @@ def test_conform_tests_a_file_in_the_current_folder_whatever_configuration_lies_
     (tmp_path / "mine.py").write_text(source.replace("min(self.chosen, self.durable)", "self.chosen"), encoding="utf-8")
     (tmp_path / "conftest.py").write_text("raise ValueError", encoding="utf-8")
     words = ["partition", "conform", "--protocol", "mine:Paxos", "--json", "--", "-k", "does_not_sync or one_node"]
-    done = subprocess.run([sys.executable, "-m", "sim.cli", *words], cwd=tmp_path, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [sys.executable, "-m", "ridethrough", *words], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
     assert done.returncode == 1, done.stderr
     assert sorted(json.loads(done.stdout)["tests"].values()) == ["failed", "passed"]
     assert "rule 3" in done.stderr

@@ -204,7 +204,20 @@ def test_an_import_for_which_the_model_has_no_room_is_refused_before_its_first_r
 
 
 def test_a_dry_run_shows_the_rows_of_standard_input_without_a_cluster(tmp_path):
-    line = [sys.executable, "-m", "sim.cli", "model", "import", "-", "--dry-run", "--min-rating", "3", "--time", "4", "--json"]
+    line = [
+        sys.executable,
+        "-m",
+        "ridethrough",
+        "model",
+        "import",
+        "-",
+        "--dry-run",
+        "--min-rating",
+        "3",
+        "--time",
+        "4",
+        "--json",
+    ]
     done = subprocess.run(
         line, input="1::2::5::978300760\n1::3::1::978300700\n1::4::3::978300000\n", cwd=tmp_path, text=True, capture_output=True
     )
