@@ -27,7 +27,7 @@ MAX_NESTED_VALUES: Final = 1 << 18
 _ARRAYS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 _MAPS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 
-Convert = Callable[[Any], Any]
+type Convert = Callable[[Any], Any]
 
 
 def is_dataclass_type(hint: Any) -> bool:

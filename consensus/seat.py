@@ -16,7 +16,7 @@ DOMAIN: Final = b"ridethrough/seat/1"
 LONGEST_CACHED_BYTES: Final = 4096
 """Signatures of longer statements are not remembered. The cache keeps thousands of statements, and a liar may choose them."""
 
-PayloadCheck = Callable[[int, bytes], str | None]
+type PayloadCheck = Callable[[int, bytes], str | None]
 """(kind of an entry, its payload) -> what is wrong with them, or None."""
 OnSign = Callable[[Hashable, bytes, bytes], None]
 """Is told (slot, statement, signature) whenever a member signs."""

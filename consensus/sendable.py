@@ -39,7 +39,7 @@ class _BadValue(Exception):
         self.value, self.rule, self.path = value, rule, ""
 
 
-_Check = Callable[[Any], int]
+type _Check = Callable[[Any], int]
 """Returns an upper bound on the encoded size of a value, so that only very long messages must be encoded. Raises _BadValue."""
 
 

@@ -30,7 +30,7 @@ _EMPTY: Final = bytes(32)
 _EMPTY_GROUP: Final = sha256(_EMPTY * _GROUP).digest()
 
 
-HashOf = Callable[[Any], bytes | None]
+type HashOf = Callable[[Any], bytes | None]
 """Function that returns a 32-byte hash of a part's name and current content, or None if the part does not exist."""
 
 

@@ -19,7 +19,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-Opener = Callable[[Path, int], AbstractContextManager[int]]
+type Opener = Callable[[Path, int], AbstractContextManager[int]]
 """Takes a path and the flags of `os.open`, and provides a descriptor."""
 
 

@@ -36,7 +36,7 @@ _FIELDS: Final = (
     "schedule", "ending",
 )  # fmt: skip
 
-Leader = Callable[[Block, int], NodeId]
+type Leader = Callable[[Block, int], NodeId]
 """Takes a block and a round. Returns the leader: the only member that may propose a child of that block in that round."""
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from consensus.core import NodeId
 
-Hashes = tuple[bytes, bytes]
+type Hashes = tuple[bytes, bytes]
 """The digest of a member's state, and the root of its snapshot. The digest is empty if the member has not computed it, and both
 are empty if it could not take the snapshot."""
 

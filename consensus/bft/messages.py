@@ -25,7 +25,7 @@ from typing import Any
 from consensus.core import NodeId, Out
 from consensus.wire import register
 
-Handler = Callable[[NodeId, Any, int, Out], None]
+type Handler = Callable[[NodeId, Any, int, Out], None]
 """Handles a message: sender, message, time, output."""
 
 

@@ -60,7 +60,7 @@ _SHOW_THE_SENDERS_TERM: Final[frozenset[type]] = frozenset(
 """The messages to which the rule for later terms applies. A PreVote names a term that nobody has entered yet. Any other message
 of a later term changes neither a log nor a vote, so that term need not be entered."""
 
-Handler = Callable[[NodeId, Any, int, Out], None]
+type Handler = Callable[[NodeId, Any, int, Out], None]
 """Takes the sender, the message, the time and the output."""
 
 

@@ -11,7 +11,7 @@ from consensus.raft.persistent import PersistentState
 
 _MEMBERS: Final = EntryKind.MEMBERS  # looking it up for each entry would be slow
 
-SpaceLimit = Callable[[int, Sequence[bytes], Sequence[int], int], int]
+type SpaceLimit = Callable[[int, Sequence[bytes], Sequence[int], int], int]
 """(index before the entries, entries, their terms, time) -> the index of the last entry for which the disk has space."""
 
 

@@ -17,7 +17,7 @@ from consensus.raft.progress import REPLICATE, SNAPSHOT, Progress, Span, Window
 from consensus.raft.reads import Asker, ReadRounds
 from consensus.raft.timing import SafetyViolation, Timeouts
 
-CommitLimit = Callable[[Mapping[NodeId, int]], int]
+type CommitLimit = Callable[[Mapping[NodeId, int]], int]
 """(server -> the last entry that it has on disk) -> the highest index that may be committed."""
 
 

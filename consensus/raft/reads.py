@@ -18,7 +18,7 @@ from consensus.marks import sometimes
 from consensus.raft.messages import ReadRequest
 from consensus.raft.timing import Timeouts
 
-Asker = NodeId | None
+type Asker = NodeId | None
 """The follower that has asked for a read index, or None for the leader itself."""
 
 FREQUENT: Final = 3

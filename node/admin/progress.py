@@ -14,7 +14,7 @@ EVERY_S: Final = 5.0
 """Seconds between two lines if standard error is not a terminal."""
 REDRAW_S: Final = 0.1
 
-Watch = Callable[[int, str], None]
+type Watch = Callable[[int, str], None]
 """Called with how much is done, and with the problem that keeps the operation waiting (empty: it is not waiting)."""
 
 

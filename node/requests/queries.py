@@ -51,7 +51,7 @@ OWN: Final = "node"
 
 type Read[T] = Callable[[Any], list[T]]
 """Called with the state machine, which it must not change. Returns one result for each query that it has answered."""
-Refusals = list[tuple[Connection, Any]]
+type Refusals = list[tuple[Connection, Any]]
 """Pairs (connection, QueryRefused), in the format of `Effects.clients`."""
 
 

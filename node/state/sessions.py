@@ -51,7 +51,7 @@ Owner = str | bytes
 Row = tuple[int, int, int, bytes, bytes]
 """An applied command: (number, log index, position in the entry, hash of the log up to that entry, result). Snapshots contain
 these tuples."""
-_Group = tuple[list[int], int, list[int], bytes, list[bytes]]
+type _Group = tuple[list[int], int, list[int], bytes, list[bytes]]
 """Commands of one log entry: (numbers, log index, positions in the entry, hash of the log, results)."""
 
 

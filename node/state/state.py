@@ -137,7 +137,7 @@ class _PartialDigest:
         """How often `advance` was called."""
 
 
-Applied = Outcome | Refused | OpenedSession | SignedOutcome | DigestDue | LimitsSet
+type Applied = Outcome | Refused | OpenedSession | SignedOutcome | DigestDue | LimitsSet
 """What may result from applying an entry."""
 
 

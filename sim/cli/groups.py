@@ -31,7 +31,7 @@ class Entry(NamedTuple):
     """One sentence, which fits on the command's line in a terminal of 80 columns."""
 
 
-Sections = Mapping[str, Sequence[Entry]]
+type Sections = Mapping[str, Sequence[Entry]]
 """Title -> the commands under it, in the order of the help."""
 
 

@@ -19,7 +19,7 @@ from node.replica.output_check import ProtocolError, check_pairs, check_records
 from sim.conformance.faulty_driver import FaultyDriver, FaultyHost
 from sim.virtual.cores import Input
 
-Make = Callable[[NodeId, Sequence[NodeId], Random], Core]
+type Make = Callable[[NodeId, Sequence[NodeId], Random], Core]
 
 LEADERLESS = "replica"
 """The role of nodes in a protocol without a leader. All of them accept requests."""

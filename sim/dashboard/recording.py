@@ -21,7 +21,7 @@ MAX_BYTES: Final = 64 << 20
 _OPERATIONS: Final = {"write": KINDS[0], "query": KINDS[1]}
 """`op` in the history -> kind of request."""
 
-Found = tuple[dict[str, Any], list[dict[str, Any]]]
+type Found = tuple[dict[str, Any], list[dict[str, Any]]]
 """A frame, and the events since the previous one."""
 
 

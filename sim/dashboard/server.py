@@ -48,7 +48,7 @@ PORTS_TO_TRY: Final = 20
 
 log = structlog.get_logger()
 
-Switch = Callable[[str, str], Awaitable[None]]
+type Switch = Callable[[str, str], Awaitable[None]]
 """Carries out an action on a target; see `sim.dashboard.live.LiveCluster.switch`."""
 
 

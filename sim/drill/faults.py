@@ -44,7 +44,7 @@ DAMAGE_RETRIES: Final = 5
 GROW_S: Final = 0.3
 """How often, and for how long, a BFT member is started again if its journal is too short to be damaged."""
 
-NodeOperation = Callable[[str], Awaitable[int]]
+type NodeOperation = Callable[[str], Awaitable[int]]
 """Acts on a node, and returns the time at which that took effect. Raises ClusterError."""
 
 

@@ -49,7 +49,7 @@ are under way at once, however many processes there are."""
 TICK_S: Final = 0.2
 """The longest time between two reports of the progress, in seconds."""
 
-Plugin = str | Callable[..., object]
+type Plugin = str | Callable[..., object]
 """A built-in name, `module:Name`, or the class or function itself."""
 
 

@@ -252,7 +252,7 @@ def write(folder: Path, incident: Incident, outcomes: Sequence[Outcome], seed: i
     return path
 
 
-Task = tuple[Incident, Configuration, int, Path, float]
+type Task = tuple[Incident, Configuration, int, Path, float]
 
 
 def _task(task: Task) -> Outcome:

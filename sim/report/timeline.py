@@ -69,7 +69,7 @@ class Frame:
         return us is not None and self.x.low <= us <= self.x.high
 
 
-Panel = Callable[[Frame], tuple[str, float]]
+type Panel = Callable[[Frame], tuple[str, float]]
 """Draws a panel. Returns its SVG elements and its height in pixels."""
 
 

@@ -11,7 +11,7 @@ from sim.check.verdict import REQUIRE_KEYS, Requirements
 from sim.scenario.tables import Scenario, ScenarioError
 from sim.values import plain, plugin_name
 
-AnyScenario = str | os.PathLike[str] | Scenario | Mapping[str, Any]
+type AnyScenario = str | os.PathLike[str] | Scenario | Mapping[str, Any]
 """The name of a shipped scenario, a file, a loaded scenario, or the keys and tables of a file."""
 PLUGIN_KEYS: Final = ("cluster.protocol", "workload.machine")
 MAX_DEPTH: Final = 8

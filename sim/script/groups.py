@@ -14,7 +14,7 @@ CLIENTS: Final = "clients"
 
 Group = str | Iterable[str]
 """A node, a domain, `all` for all nodes, or a list of these."""
-Domains = Mapping[str, Sequence[str]]
+type Domains = Mapping[str, Sequence[str]]
 """Power domain -> its nodes."""
 
 

@@ -13,7 +13,7 @@ from sim.report.logs.messages import count_probes, is_probe, line_of
 
 Chooser = Callable[[str, str, Any], object]
 """(sender, receiver, message) -> whether the message is meant."""
-When = Chooser | type | str | Collection[type | str] | None
+type When = Chooser | type | str | Collection[type | str] | None
 """How a script chooses messages: by a function, or by their classes or the names of these. None chooses all."""
 
 PRINTED: Final = 40

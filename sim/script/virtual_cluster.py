@@ -56,7 +56,7 @@ from sim.values import plain
 from sim.virtual.hosts.host import CLUSTER
 from sim.virtual.records.result import trace_hash
 
-Held = results.LinksAffected | HeldMessage | list[HeldMessage]
+type Held = results.LinksAffected | HeldMessage | list[HeldMessage]
 """A hold, or some of its messages."""
 
 DEFAULT_SEED: Final = 1

@@ -14,12 +14,12 @@ from typing import Any, Final, Literal
 from consensus.core import NEVER, Core, NodeId, Out, Record, SnapshotMeta
 from sim.virtual.determinism.timeline import Timeline
 
-Input = Literal[
+type Input = Literal[
     "start", "receive", "timeout", "propose", "read", "persisted", "applied", "snapshot_taken", "snapshot_installed", "resign",
     "rejoin", "disk_space", "change_members",
 ]  # fmt: skip
 """The methods of a core whose arguments end with the time and an `Out`."""
-Route = Callable[[NodeId, NodeId, Any], int | None]
+type Route = Callable[[NodeId, NodeId, Any], int | None]
 """Returns how many microseconds a message takes from its sender to its receiver, or None if it is lost."""
 
 

@@ -47,7 +47,7 @@ from sim.virtual.walks.timed import TimedWalk
 from sim.virtual.walks.traced import TracedWalk
 from sim.virtual.walks.walk import Walk
 
-ClientFactory = Callable[[RunContext, dict[str, Host], str], Any]
+type ClientFactory = Callable[[RunContext, dict[str, Host], str], Any]
 """(world, its hosts, a name) -> what takes the place of a client, such as a `sim.virtual.clients.dialling.Dialler`."""
 
 

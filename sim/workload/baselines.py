@@ -30,7 +30,7 @@ half of MovieLens."""
 _PORTION: Final = 100
 """Questions between two reports of progress."""
 
-Int64s = NDArray[np.int64]
+type Int64s = NDArray[np.int64]
 
 
 def baselines(

@@ -35,7 +35,7 @@ GAINS: Final = [*(1 / math.log2(place + 2) for place in range(DEPTH)), 0.0]
 FEW: Final = 2000
 """How many full rankings a drill asks for. They cost more than sampled ones."""
 
-Lesson = tuple[Sequence[tuple[Any, ...]], bytes]
+type Lesson = tuple[Sequence[tuple[Any, ...]], bytes]
 """A command, after the interactions in it: (user, item) or (user, item, value)."""
 
 

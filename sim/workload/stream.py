@@ -7,7 +7,7 @@ from typing import Final
 
 from node.ranking import commands
 
-Pair = tuple[int, int]
+type Pair = tuple[int, int]
 """(user, item)."""
 DEPTH: Final = 10
 """The number 10 in HR@10 and NDCG@10."""

@@ -16,7 +16,7 @@ from consensus.core import NEVER, NodeId, Out, Record, Refusal, RefusalCode
 from consensus.hashing import has_commands
 from consensus.marks import sometimes
 
-Check = Callable[[int, bytes], str | None]
+type Check = Callable[[int, bytes], str | None]
 """Validates a batch (kind, payload). Returns the reason why it is invalid, or None if it is valid."""
 
 IGNORED_US: Final = 10_000_000

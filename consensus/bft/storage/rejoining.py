@@ -38,7 +38,7 @@ from consensus.bft.timing import SafetyViolation
 from consensus.core import Out
 from consensus.marks import sometimes
 
-Nonces = Callable[[], tuple[int, bytes]]
+type Nonces = Callable[[], tuple[int, bytes]]
 """Returns a nonce: (kind, payload) of a valid batch that nobody can have seen or guessed. It must never return the same batch
 twice, not even after a restart."""
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from consensus.bft.block import Block
 from consensus.bft.timing import SafetyViolation
 
-Batched = tuple[str, int, bytes]
+type Batched = tuple[str, int, bytes]
 """A batch: (author, kind, payload)."""
 
 

@@ -22,7 +22,7 @@ from node.storage.journal import choose_segment
 from node.storage.segment import Identity
 from node.storage.snapshot import Manifest, SnapshotError
 
-Snapshot = tuple[Manifest, Sequence[bytes]]
+type Snapshot = tuple[Manifest, Sequence[bytes]]
 
 
 class Remains:

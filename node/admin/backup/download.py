@@ -62,7 +62,7 @@ SLOW_BYTES_A_SECOND: Final = 1_000_000
 OFFERS: Final = 5
 """How often a node is asked for a snapshot, if it removes each before it is fetched. It keeps one whose transfer has begun."""
 
-Dial = Callable[[Member], Awaitable[Frames]]
+type Dial = Callable[[Member], Awaitable[Frames]]
 
 
 class NodeUnusable(Exception):

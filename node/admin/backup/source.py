@@ -60,7 +60,7 @@ class Source:
         return [text.format(", ".join(names)) for text, names in lists.items() if names]
 
 
-Loader = Callable[[Path], Source]
+type Loader = Callable[[Path], Source]
 """Reads a cluster's folder. Raises ClusterError."""
 
 

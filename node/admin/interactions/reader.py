@@ -31,7 +31,7 @@ from node.ranking.commands import MAX_TITLE_BYTES, MAX_VALUE
 from node.ranking.ids import Id
 from node.wording import counted, plural
 
-Interaction = tuple[Id, Id, int]
+type Interaction = tuple[Id, Id, int]
 """User, item, value."""
 Watch = Callable[[float], None]
 """Called from time to time with the share of a step that is done, from 0 to 1."""

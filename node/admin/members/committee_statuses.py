@@ -24,7 +24,7 @@ _UNREADY: Final = {
     WRONG_KEY: "does not have the key that the new committee names",
 }
 
-Statuses = Mapping[str, StatusFields]
+type Statuses = Mapping[str, StatusFields]
 
 
 async def ask(client: Client, names: Collection[str]) -> Statuses:

@@ -27,7 +27,7 @@ _POLL_SECONDS: Final = 0.05
 
 Progress = Callable[[str], None]
 """Called with a line of text whenever the change has made a step."""
-Wanted = Callable[[Sequence[Member]], Sequence[Member]]
+type Wanted = Callable[[Sequence[Member]], Sequence[Member]]
 """Returns the members after a change, given the present ones."""
 Connection = AbstractAsyncContextManager[Client]
 

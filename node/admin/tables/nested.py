@@ -23,7 +23,7 @@ MAX_DEPTH: Final = 8
 MAX_MAP_KEYS: Final = 1000
 _EACH: Final = None
 
-FieldPath = tuple[str | None, ...]
+type FieldPath = tuple[str | None, ...]
 """The keys that lead to a value. `_EACH` stands for the elements of a list; a path goes through at most one."""
 
 

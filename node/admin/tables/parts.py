@@ -25,7 +25,7 @@ _ENDINGS: Final = re.compile(r"(\.(csv|tsv|txt|jsonl?|ndjson|parquet|xlsx|snappy
 _PARTITION: Final = re.compile(r"([^=]+)=(.*)")
 _NO_PARTITION: Final = "__HIVE_DEFAULT_PARTITION__"
 
-OpenFile = Callable[[Path, Format, ExitStack], Table]
+type OpenFile = Callable[[Path, Format, ExitStack], Table]
 _Key = tuple[str, int]
 
 

@@ -16,7 +16,7 @@ SAMPLE: Final = 200
 """Number of rows from which separator and header are found."""
 MAX_COLUMNS: Final = 16_384
 
-KnowsHeader = Callable[[Sequence[str]], bool]
+type KnowsHeader = Callable[[Sequence[str]], bool]
 """Says whether these cells are the names of columns that the caller looks for."""
 
 

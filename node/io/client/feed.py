@@ -29,7 +29,7 @@ from node.ranking.commands import SERVING
 from node.ranking.ids import Id
 from node.ranking.queries import DEFAULT_NEWEST
 
-Ids = Id | Iterable[Id]
+type Ids = Id | Iterable[Id]
 """One id, or any number of them."""
 
 _CONNECTING_S: Final = 1.5

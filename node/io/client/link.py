@@ -21,10 +21,10 @@ from node.io.net.reactor import HOST, run_timer
 from node.io.security.tls import CertificateRefused
 from node.protocol import CERTIFICATE_REFUSED, Goodbye, Hello, Leader, Ping, Pong
 
-Dial = Callable[[Member], Awaitable[Frames]]
+type Dial = Callable[[Member], Awaitable[Frames]]
 """Opens a connection to a member. Raises HandshakeError or OSError."""
 
-Handlers = Mapping[type, Callable[["Channel", Any], None]]
+type Handlers = Mapping[type, Callable[["Channel", Any], None]]
 """Type of a message -> function that handles it."""
 
 

@@ -75,7 +75,7 @@ class Fail:
     reasons: dict[str, str]
 
 
-QueryStep = Ask | Wait | Fail
+type QueryStep = Ask | Wait | Fail
 """What the caller must do next."""
 
 

@@ -151,7 +151,7 @@ class Event:
     count: int = 1
 
 
-EventHook = Callable[[Event], None]
+type EventHook = Callable[[Event], None]
 
 
 @dataclass(frozen=True, slots=True)

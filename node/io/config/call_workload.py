@@ -11,8 +11,8 @@ from node.methods.calls import DIGEST_QUERY, Call
 from node.methods.declaration import COMMAND, QUERY, Method
 from node.methods.machine import MethodMachine
 
-Draw = Callable[[Random], Any]
-Examples = Callable[[Random], list[Call]]
+type Draw = Callable[[Random], Any]
+type Examples = Callable[[Random], list[Call]]
 
 _VALUES: Final[dict[object, tuple[object, ...]]] = {
     str: ("a", "b", "c", "d"),

@@ -57,18 +57,18 @@ NO_ROOM_S: Final = 0.005
 """When the limit on connections is reached, new connections wait for this long before the node refuses further ones."""
 
 
-Answer = Callable[[Request], Awaitable[Response]]
+type Answer = Callable[[Request], Awaitable[Response]]
 """Returns the response to a request. Raises nothing but trio.Cancelled."""
 
-OverloadResponse = Callable[[Head, bytes, float, str], bytes]
+type OverloadResponse = Callable[[Head, bytes, float, str], bytes]
 """Called with a request's head, its body, and the seconds that it waited in the kernel before it was read. If the node is too
 busy to handle the request, returns a complete response: popular items, or a refusal. Otherwise returns b"". It must be fast,
 because an overloaded node answers most requests in this way. The connection stays open, because a new one would take longer than
 the response."""
 
-Offer = tuple[Head, bytes, float]
+type Offer = tuple[Head, bytes, float]
 """A request's head, its body, and the seconds since it arrived."""
-DirectResponses = Callable[[list[Offer], bool], list[bytes]]
+type DirectResponses = Callable[[list[Offer], bool], list[bytes]]
 """Called with requests, and whether more may be waiting than the server would queue. Returns for each a complete response if the
 request is not late and needs no waiting, and otherwise b""."""
 

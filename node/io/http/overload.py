@@ -46,7 +46,7 @@ from node.requests.queries import OWN
 if TYPE_CHECKING:
     from node.ranking.answering.fallback import Fallback
 
-Places = tuple[int, ...]
+type Places = tuple[int, ...]
 """Positions in the list of popular items."""
 
 FETCH_INTERVAL_S: Final = 1.0

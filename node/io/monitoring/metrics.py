@@ -300,7 +300,7 @@ class _StatusCollector(Collector):
             yield family
 
 
-_Computed = tuple[str, str, str, Mapping[str, float]]
+type _Computed = tuple[str, str, str, Mapping[str, float]]
 """(metric, help text, name of its label, label -> value). A metric without a label has one value, under an empty name."""
 
 

@@ -9,7 +9,7 @@ from node.io.net.client_connection import ClientConnection
 from node.io.net.frames import FrameStream
 from node.io.net.reactor import Reactor
 
-Handle = Callable[[list[Any]], str | None]
+type Handle = Callable[[list[Any]], str | None]
 """Handles messages. Returns None if the connection can continue. Otherwise returns the reason to close it, or an empty string if
 the other side needs no reason."""
 

@@ -166,7 +166,7 @@ def open_log(settings: Log) -> Callable[[], None]:
         fail(2, f"{settings.file}: cannot open the log ({(error.strerror or str(error)).lower()}); see [log]")
 
 
-MakeNode = Callable[[NodeConfig, Callable[[], None]], Node]
+type MakeNode = Callable[[NodeConfig, Callable[[], None]], Node]
 """Creates a node from its configuration. The node calls the second argument when it has loaded everything."""
 
 

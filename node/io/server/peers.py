@@ -54,11 +54,11 @@ QUEUE_BYTES: Final = 64 << 20
 STILL_READING: Final = 0
 """A `Pong` with this stamp answers no ping. It says that a long message is still arriving, behind which the pings wait."""
 
-DialPeer = Callable[[Member], Any]
+type DialPeer = Callable[[Member], Any]
 """Opens a connection to a member. Returns an awaitable `FrameStream`. Raises HandshakeError or OSError."""
 Opened = tuple[FrameStream, float]
 """A new connection, and how many seconds it took to open it."""
-Note = Callable[..., None]
+type Note = Callable[..., None]
 """Writes a line to the log: `note(event, **fields)`."""
 
 

@@ -35,7 +35,7 @@ from node.ranking.tables.store import Table, grown, zeros
 
 History = tuple[int, Int32s, Int64s]
 """(row, rings, totals): a row of arrays like `State.ring` and `State.total`."""
-Blending = tuple[Int64s, tuple[Any, ...]]
+type Blending = tuple[Int64s, tuple[Any, ...]]
 """An array for scores, and the arguments after the first with which `node.ranking.arithmetic.blend_loops.blend` fills it."""
 _NO_EPOCHS: Final = np.zeros(0, np.int32)
 _FACTOR_COLUMNS: Final = ("items", "history", "biases")

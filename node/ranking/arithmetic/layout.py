@@ -7,7 +7,7 @@ import numpy.typing as npt
 
 Int32s = npt.NDArray[np.int32]
 Int64s = npt.NDArray[np.int64]
-Bytes = npt.NDArray[np.uint8]
+type Bytes = npt.NDArray[np.uint8]
 
 ONE: Final = 1 << 16
 """1.0 in Q16, the fixed-point format of the model: a value is stored as the integer value * 2**16."""

@@ -24,7 +24,7 @@ from node.ranking.compiling import object_code, packaged, sources, workers
 from node.ranking.compiling.groups import Group, group_of
 from node.ranking.compiling.object_code import THIS_PROCESSOR, BrokenAssumption, Loop, ObjectFile
 
-Say = Callable[[str], None]
+type Say = Callable[[str], None]
 
 _KEEP_LOCK: Final = (
     "initialise",

@@ -17,7 +17,7 @@ import numpy as np
 from node import system
 from node.ranking.compiling.groups import Group, group_of
 
-Loop = Callable[..., int]
+type Loop = Callable[..., int]
 
 WORD_BYTES: Final = 8
 """Bytes of an address or a size."""

@@ -30,7 +30,7 @@ from node.ranking.arithmetic.layout import Bytes, Int64s
 from node.ranking.tables.slots import Texts
 from node.ranking.tables.store import PORTION_BYTES, FrozenColumn, Table, as_bytes, grown
 
-Steps = Generator[int, None, bytes]
+type Steps = Generator[int, None, bytes]
 
 PART_BYTES: Final = 2048
 """Bytes that count as one part."""

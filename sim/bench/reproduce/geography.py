@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from node.io.documents import read_json
 
-Latency = Callable[[str, str], int]
+type Latency = Callable[[str, str], int]
 """Returns the microseconds that a message takes from one region to another."""
 RoundTrips = dict[tuple[str, str], float]
 """(region that measured, other region) -> milliseconds there and back."""

@@ -270,7 +270,7 @@ def check_rejoined(collected: CollectedMessages, nodes: Collection[str]) -> Chec
     return Check("members_rejoined", not problems, "; ".join(problems or details), counted)
 
 
-_Honest = Mapping[str, tuple[SignedMessages, SignedMessages]]
+type _Honest = Mapping[str, tuple[SignedMessages, SignedMessages]]
 """Honest node -> its messages in its own journal, and those in the journals of the other nodes."""
 
 

@@ -28,7 +28,7 @@ class Damage:
 
 
 Item = tuple[str, Record] | Damage
-Source = Callable[[Path], Iterator[Item]]
+type Source = Callable[[Path], Iterator[Item]]
 """Reads a node's folder. Yields the journal's records as (name of the segment, record), oldest first, and any damage."""
 
 

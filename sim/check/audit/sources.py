@@ -15,7 +15,7 @@ from node.io.server import applied_log
 from sim.check.audit.bft_log import translate
 from sim.check.audit.folders import Damage, Item, Source, read_folder
 
-AppliedEntries = Callable[[Path], Iterable[tuple[str, bytes]] | None]
+type AppliedEntries = Callable[[Path], Iterable[tuple[str, bytes]] | None]
 """Returns what `applied_log.read` yields for a node's folder, or None if the node keeps no such record."""
 
 

@@ -10,7 +10,7 @@ from node.admin.tables.source import UnreadableTable
 from sim.check.general import Op, Outcome, Verdict, check_history, verify
 from sim.check.general.operations import typed
 
-Time = int | float
+type Time = int | float
 
 
 def to_times(written: Sequence[Any]) -> list[Time | None]:

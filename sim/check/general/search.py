@@ -49,12 +49,12 @@ order of the operations that proves it."""
 PAIRWISE: Final = 32
 """If at most this many configurations have the same state, every pair of them is compared."""
 
-Config = tuple[int, int, int]
+type Config = tuple[int, int, int]
 """(linearized, optional, state). The first two are bit masks over the pending operations."""
 Link = tuple[Any, int, int, int]
 """Last step of a path through the search graph: (previous link or None, number of the linearized operation, position of
 the return for which it was linearized, number of the cas hidden before it or -1)."""
-Layer = dict[Config, Link | None]
+type Layer = dict[Config, Link | None]
 """Configurations, each with the end of a path that leads to it. None if the path is empty, or if there are too many links to
 store."""
 

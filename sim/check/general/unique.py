@@ -57,8 +57,8 @@ class _Unfit:
     """Return value of a check that cannot decide this history. The class itself is returned, not an instance."""
 
 
-_Answer = list[int] | type[_Unfit] | None
-_Check = Callable[[Sequence[Op], Any], _Answer]
+type _Answer = list[int] | type[_Unfit] | None
+type _Check = Callable[[Sequence[Op], Any], _Answer]
 
 
 def _ranked(ops: Sequence[Op]) -> list[Op]:

@@ -126,7 +126,7 @@ def check_real_time(operations: Sequence[Operation], replayed: Positions | None 
     return collector.finding()
 
 
-_Columns = tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.int64]]
+type _Columns = tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.int64]]
 """(times, positions in the log, indexes in the history) of some operations. Times are those of the return or the invocation."""
 
 

@@ -8,7 +8,7 @@ from sim.check.run.replicated import NodeState
 
 USUAL_CAUSES: Final = "The usual causes are a clock, random numbers, and the order of a set"
 
-Attributes = Mapping[str, str]
+type Attributes = Mapping[str, str]
 """Name of an attribute -> the digest of its value."""
 
 

@@ -85,9 +85,9 @@ _ONLY_IF: Final = {
 }
 """These calls are traced only if the argument with this index passes this test with one of these values."""
 
-AfterCall = Callable[[int], None]
+type AfterCall = Callable[[int], None]
 """Gets the result of a system call, which is negative for an error."""
-BeforeCall = Callable[[int, str, Sequence[int]], AfterCall | None]
+type BeforeCall = Callable[[int, str, Sequence[int]], AfterCall | None]
 """Gets the thread, the name of the system call and its arguments."""
 
 

@@ -33,7 +33,7 @@ class Listener(Protocol):
     def after(self, call: Call) -> None: ...
 
 
-Interceptor = Callable[[int, Call | None], None]
+type Interceptor = Callable[[int, Call | None], None]
 """Gets a stopped thread, and the change that it is about to make, or None if it is about to print. That change is not in the
 trace yet, and has only its `op`, `name`, `source` and `offset`. The call may still fail."""
 

@@ -15,7 +15,7 @@ from sim.faults.entry import Drawn, InScenarios
 from sim.faults.fault_keys import TRUNCATE
 from sim.scenario.tables import ALL, Scenario, ScenarioError, group_size
 
-Values = dict[str, Any]
+type Values = dict[str, Any]
 """The keys and tables of a scenario's file, or the keys of one table."""
 
 CUT: Final = "cut"

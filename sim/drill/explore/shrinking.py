@@ -8,7 +8,7 @@ from sim.drill.explore.schedules import FIRST_S, Event
 ATTEMPTS: Final = 2
 """Real runs differ. A part counts as harmless only if it has not failed in this many."""
 
-Fails = Callable[[Sequence[Event], int], bool]
+type Fails = Callable[[Sequence[Event], int], bool]
 """Runs these cuts and faults for the n-th time, and returns whether the failure is there."""
 
 

@@ -21,7 +21,7 @@ ABANDON_S: Final = 2 * TIMEOUT_S + 1
 LONG_S: Final = 20.0
 """The same for calls that create a table or read many keys."""
 
-_Calls = queue.SimpleQueue[Callable[["list[Any]"], None] | None]
+type _Calls = queue.SimpleQueue[Callable[["list[Any]"], None] | None]
 
 
 class CallFailed(Exception):

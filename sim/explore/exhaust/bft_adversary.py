@@ -62,7 +62,7 @@ class GaveUp:
     high: int
 
 
-GivenUp = list[tuple[int, Block, bytes]]
+type GivenUp = list[tuple[int, Block, bytes]]
 """Timeout certificates: (round, the block of the highest quorum certificate in it, encoded certificate)."""
 
 

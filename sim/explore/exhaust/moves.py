@@ -37,7 +37,7 @@ Left = tuple[int, ...]
 Inputs = tuple[str | int, ...]
 """What happens to a node, first to last. Each item is the number of a message or a constant of `node_table`. An item that begins
 with CHANGE or SNAPSHOT also contains the wanted members or an index."""
-Situation = tuple[int, int, Left, int]
+type Situation = tuple[int, int, Left, int]
 """All that a node's next move depends on: (number of its state, the messages that were sent by it or to it, what may still
 happen, number of the history: who has led, and what was committed)."""
 

@@ -35,7 +35,7 @@ READ: Final = "a read"
 SNAPSHOT: Final = "a snapshot of its own, up to entry "
 """The node takes a snapshot of entries that it has applied. The index follows."""
 
-Message = tuple[NodeId, NodeId, Any]
+type Message = tuple[NodeId, NodeId, Any]
 """(sender, receiver, message)."""
 
 

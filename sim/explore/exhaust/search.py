@@ -36,7 +36,7 @@ REPORT_EVERY: Final = 5_000
 Limits = tuple[tuple[int, ...], tuple[int, ...]]
 """How many more times something may happen: (time-outs), (leaders that step down because they hear from nobody, restarts,
 commands, changes of the members, reads, snapshots). The time-outs are limited together, or for each node."""
-State = tuple[tuple[int, ...], int, Limits, int]
+type State = tuple[tuple[int, ...], int, Limits, int]
 """(number of each node's state, the messages that were sent, the limits, number of the history). Messages are a set of
 numbers, as the bits of an integer."""
 Path = list[tuple[int, Inputs]]

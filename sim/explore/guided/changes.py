@@ -31,7 +31,7 @@ MOVE_US: Final = 400_000
 CONDITIONS: Final = ("load", "weather", "settings", "timing")
 """Fields of a plan that are not faults and can be taken from another plan."""
 
-Change = Callable[[Random, Plan, Plan], Plan]
+type Change = Callable[[Random, Plan, Plan], Plan]
 """(random stream, a plan, another plan for the same cluster) -> the first plan with a change. The other plan is the source of new
 faults and conditions."""
 

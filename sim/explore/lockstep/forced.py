@@ -43,7 +43,7 @@ class LedCore(BftCore):
         return self.schedule.leader(round)
 
 
-Build = Callable[[NodeId, Committee, Keyring, random.Random, Timing, Schedule], BftCore]
+type Build = Callable[[NodeId, Committee, Keyring, random.Random, Timing, Schedule], BftCore]
 """A function that creates the core of one node, with its keys, random numbers and time limits, and with a schedule of leaders."""
 
 

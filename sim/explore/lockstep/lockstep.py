@@ -51,7 +51,7 @@ TERMINATION: Final = "termination"
 """Reported as the failed check if new requests are not committed in time, or the cores never stop sending messages."""
 
 
-Links = Callable[[int, int, Any], bool]
+type Links = Callable[[int, int, Any], bool]
 """(sender, receiver, message) -> whether the message arrives. Sender and receiver are numbers of instances (running cores)."""
 
 

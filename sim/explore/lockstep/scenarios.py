@@ -27,9 +27,9 @@ MAX_IMAGES: Final = 1_000_000
 """Limit on the number of entries in all tables `Letter.images` together. If more would be needed, fewer of the nodes that
 run only once are treated as interchangeable."""
 
-Permutation = tuple[int, ...]
+type Permutation = tuple[int, ...]
 """The new number of each instance, if some instances are exchanged. It is a symmetry if this leads to equivalent scenarios."""
-Subgroup = tuple[int, ...]
+type Subgroup = tuple[int, ...]
 """Some of the symmetries, as positions in the list of all symmetries, in ascending order."""
 
 

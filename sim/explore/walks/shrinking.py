@@ -9,7 +9,7 @@ from sim.virtual.step import ACTIONS, CALM, DELIVER, PROPOSE, Step
 from sim.virtual.walks.run import follow, result_of
 from sim.virtual.walks.walk import Walk
 
-Steps = tuple[Step, ...]
+type Steps = tuple[Step, ...]
 
 
 class WalkShrinker:

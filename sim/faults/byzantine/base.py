@@ -17,7 +17,7 @@ from consensus.bft.timing import Timing
 from consensus.core import NodeId
 from consensus.seat import OnSign, Seat
 
-Send = tuple[NodeId, Any]
+type Send = tuple[NodeId, Any]
 """(receiver, message), or (sender, message) for incoming messages."""
 
 Statement = Callable[[Committee], bytes]

@@ -28,7 +28,7 @@ from sim.faults.byzantine.message_tree import (
 EARLIER: Final = 6
 """How many messages of each class are kept as a source of old claims."""
 
-SignatureOf = Callable[[str, bytes], bytes]
+type SignatureOf = Callable[[str, bytes], bytes]
 """(member, somebody else's signature) -> what to pass off as this member's signature of the same statement."""
 
 

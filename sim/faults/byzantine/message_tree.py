@@ -15,7 +15,7 @@ from consensus.sendable import Unsendable, as_received
 from node.state.blocks import SIGNED_COMMANDS, SIGNED_OPEN
 from sim.faults.byzantine.keys import KEY_SIZE, SIGNATURE_SIZE
 
-Tree = list[Any]
+type Tree = list[Any]
 
 
 class Packed(list[Any]):

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 
 from node.io.schema import Number
 
-Intervals = list[tuple[float, float]]
+type Intervals = list[tuple[float, float]]
 """(from, until) in minutes, in order, without overlaps."""
 FOREVER: Final = float("inf")
 

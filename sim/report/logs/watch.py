@@ -15,7 +15,7 @@ from sim.virtual.world import World
 KNOWN_ENTRIES: Final = 200
 """A view has at most this many entries from the end of a log, and as many from the end of its committed part."""
 
-Layout = tuple[int, int]
+type Layout = tuple[int, int]
 """How a protocol stores an entry: the kind of the record, and how many bytes of its own it puts before the entry."""
 
 

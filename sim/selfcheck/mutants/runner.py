@@ -42,7 +42,7 @@ class MutantStatus(Protocol):
         """Whether no other way need be tried."""
 
 
-Way = Callable[[Finding, Terms], None]
+type Way = Callable[[Finding, Terms], None]
 
 
 def pursue[Known: MutantStatus, Limits](known: Known, ways: Iterable[Callable[[Known, Limits], None]], limits: Limits) -> Known:

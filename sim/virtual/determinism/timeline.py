@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from sim.virtual.determinism.interrupts import interruptible
 
-Action = Callable[[Any], None]
+type Action = Callable[[Any], None]
 
 # Module-level aliases: compiled code looks up an imported name at every use.
 _push: Final = heappush

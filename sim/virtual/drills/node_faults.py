@@ -16,7 +16,7 @@ from sim.virtual.drills.fault_log import FaultLog
 from sim.virtual.hosts.host import Host
 from sim.virtual.world import World
 
-End = Callable[[], None]
+type End = Callable[[], None]
 """Ends a fault. It is also called when the node's process has ended."""
 
 

@@ -45,7 +45,7 @@ LEFT: Final = "has left the committee"
 _INTEGER_FORMATS: Final = ((0xCC, 1), (0xCD, 2), (0xCE, 4), (0xCF, 8), (0xD0, 1), (0xD1, 2), (0xD2, 4), (0xD3, 8))
 """The ways in which msgpack can write a small number: (first byte, number of further bytes)."""
 
-_Step = Callable[[BftCore, int], object]
+type _Step = Callable[[BftCore, int], object]
 _STEPS: Final[dict[str, _Step]] = {
     "consent sent": lambda core, epoch: core.node in (core.observe().facts["change"] or {}).get("consents", ()),
     "end voted for": lambda core, epoch: _has_voted_for_end(core),

@@ -56,7 +56,7 @@ def _draw_slow(rng: Random, topology: Topology) -> Params:
 
 # ------------------------------------------------------------------------------------------------------------ errors
 
-MakeCondition = Callable[[ActiveFault, "Host"], DiskFault]
+type MakeCondition = Callable[[ActiveFault, "Host"], DiskFault]
 
 
 def _lay(make: MakeCondition) -> Callable[[BaseWorld, ActiveFault], Course]:

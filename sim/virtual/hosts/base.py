@@ -17,7 +17,7 @@ TURN_US: Final = 200
 """Microseconds from the start of a turn until the next one can start. A real node needs this time to handle the messages that
 have arrived, to send its own, and to poll its sockets again."""
 
-Input = tuple[int, Any, Any]
+type Input = tuple[int, Any, Any]
 """An input of a turn; see `sim.virtual.hosts.turn_queue`."""
 
 

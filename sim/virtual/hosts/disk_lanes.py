@@ -9,7 +9,7 @@ from node.storage.journal import is_unsynced, merge
 from sim.virtual.hosts.base import BaseHost
 from sim.virtual.hosts.turn_queue import JOB_DONE
 
-JobPosition = tuple[int, int, Sequence[Op], int, int, int]
+type JobPosition = tuple[int, int, Sequence[Op], int, int, int]
 """Where a job continues: (number of the process, lane, operations, index of the next operation, number of the job, time at which
 the last operation began)."""
 JOURNAL_SYNC_US: Final = (120, 500)

@@ -35,7 +35,7 @@ STORM_MESSAGES: Final = 10_000
 STORM_US: Final = 250_000
 """If a run hangs after `STORM_MESSAGES` have arrived within this time, they are the likely cause."""
 
-Deliver = Callable[[Any], None]
+type Deliver = Callable[[Any], None]
 
 
 @dataclass(slots=True)

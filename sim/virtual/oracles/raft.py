@@ -30,7 +30,7 @@ TERM: Final = struct.Struct("<Q")
 INDEX_AND_TERM: Final = struct.Struct("<QQ")
 """The beginning of an `ENTRY` record, and a whole `BASE` record."""
 
-Change = tuple[int, int, int, Any]
+type Change = tuple[int, int, int, Any]
 """The effect of a record on a log. An entry: (`ENTRY`, index, prefix hash, term). Term and vote: (`HARD_STATE`, term, 0, vote). A
 snapshot: (`BASE`, index, 0, term)."""
 

@@ -12,7 +12,7 @@ from sim.virtual.plan import Plan
 KIND: Final = ENTRY_HEADER_SIZE - 1
 """Position of the kind in an encoded log entry."""
 
-Voters = tuple[frozenset[tuple[str, int]], frozenset[tuple[str, int]]]
+type Voters = tuple[frozenset[tuple[str, int]], frozenset[tuple[str, int]]]
 """The old and the new voters, each with the number of its votes. Both are the same, except during a change of the members."""
 
 

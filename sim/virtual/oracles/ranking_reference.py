@@ -11,7 +11,7 @@ import msgpack
 from sim.virtual.oracles.ranking_expiry import ExpiryOrder
 
 Id = int | str
-Rows = dict[Id, tuple[bytes, ...]]
+type Rows = dict[Id, tuple[bytes, ...]]
 """Id -> the learned values of a user or an item."""
 
 OBSERVE, DELTA, PUBLISH, ROLLBACK, FREEZE, UNFREEZE, UPSERT, IMPORT = range(1, 9)

@@ -38,7 +38,7 @@ LONGEST_TRANSFER_US: Final = 4_000_000
 DRAWS: Final = 20
 """How often faults or members are drawn again if they leave no quorum."""
 
-Link = tuple[str, str]
+type Link = tuple[str, str]
 
 
 class LastingRounds:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, ClassVar
 
-Forgotten = tuple[str, int, int]
+type Forgotten = tuple[str, int, int]
 """(leader, its term, index of the last entry that a node had acknowledged to it)."""
 
 

@@ -15,8 +15,8 @@ ASK_AGAIN_US: Final = 300_000
 MAX_STEPS: Final = 250
 """No more are taken at once. An election and a commit need about ten for each node."""
 
-Condition = Callable[[], bool]
-Work = tuple[str, WalkHost]
+type Condition = Callable[[], bool]
+type Work = tuple[str, WalkHost]
 """An action that a node has to take."""
 
 

@@ -142,7 +142,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,200}")
 UNLIMITED_SPACE: Final = 1 << 50
 """Free bytes on a disk that is not full."""
 
-Handler = Callable[[Any], None]
+type Handler = Callable[[Any], None]
 Image = tuple[dict[str, File], list[PendingNameOp]]
 """A copy of a disk's files, and of the changes of names that are not durable yet."""
 
