@@ -18,6 +18,7 @@ from contextlib import AbstractContextManager
 from functools import cache
 from pathlib import Path
 from typing import Final
+lazy import msvcrt  # Windows only
 
 type Opener = Callable[[Path, int], AbstractContextManager[int]]
 """Takes a path and the flags of `os.open`, and provides a descriptor."""
@@ -131,8 +132,6 @@ else:
 
     def _try_lock(path: Path, stack: contextlib.ExitStack) -> bool:
         """Lock a file until `stack` ends. Returns False if another holds it."""
-        import msvcrt  # only locks need it, and most simulations take none
-
         try:
             with contextlib.ExitStack() as attempt:
                 # Windows deletes such a file when the last process has closed it, and refuses to open it at that moment.

@@ -4,6 +4,7 @@ import os
 import sys
 
 from ridethrough._packages import HiddenPackage, require
+lazy from sim import cli
 
 
 def main() -> None:
@@ -13,7 +14,6 @@ def main() -> None:
     except HiddenPackage as error:
         print(f"ridethrough: {error}", file=sys.stderr)
         sys.exit(2)
-    from sim import cli
 
     cli.main()
 

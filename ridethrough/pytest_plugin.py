@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
+# This module has no lazy imports, because pytest reads all its names in search of fixtures, which would carry them out.
 if TYPE_CHECKING:
     from ridethrough import LocalCluster, VirtualCluster
 

@@ -9,10 +9,7 @@ import signal
 import stat
 import struct
 from collections.abc import Iterable, Iterator
-
-TYPE_CHECKING = False  # each `sim.foreign.keeper` imports this module, and must start quickly
-if TYPE_CHECKING:
-    from typing import BinaryIO, Final
+lazy from typing import BinaryIO, Final  # each `sim.foreign.keeper` imports this module, and must start quickly
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 NEW_MOUNTS, NEW_IPC, _NEW_USER, NEW_PID, NEW_NETWORK = 0x20000, 0x8000000, 0x10000000, 0x20000000, 0x40000000

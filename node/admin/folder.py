@@ -29,6 +29,7 @@ from node.io.security.revocation import REVOKED, read_revoked
 from node.ranking.switching import first_command, of_new_cluster
 from node.storage.journal import Journal
 from node.storage.segment import Identity
+lazy from node.io.disk.file_disk import FileDisk  # simulations use the rest of this module on every system
 
 DEFAULT_CLIENT: Final = "default"
 CONFIG: Final = "config.toml"
@@ -110,8 +111,6 @@ class ClusterFolder:
         """Write the first file of a node's journal. A node without this file does not start: its data may have been wiped.
         `durability_record`: the folder that records which data is durable, if there is one. `home`: where the node's folder is
         being made, if not in its final place. Raises ClusterError."""
-        from node.io.disk.file_disk import FileDisk  # simulations use the rest of this module on every system
-
         home = home or self.node_folder(name)
         try:
             with contextlib.closing(FileDisk(home / "data", durability_record)) as disk:

@@ -10,6 +10,7 @@ from types import UnionType
 from typing import Any, Self, get_args, get_origin, get_type_hints
 
 from node.replica.status import StatusFields, UsageFields, known_usage
+lazy from node.io.monitoring.alarms import BY_NAME, NEARLY_FULL
 
 
 class JsonResult:
@@ -84,8 +85,6 @@ class ModelUsage(JsonResult):
     @classmethod
     def newest(cls, statuses: Mapping[str, StatusFields | None]) -> Self | None:
         """Return the report of the node that has applied the most entries. None if no node with a sound state reports one."""
-        from node.io.monitoring.alarms import BY_NAME, NEARLY_FULL  # here, or every supervisor would load Prometheus' library
-
         reporting = {name: one for name, one in statuses.items() if one and known_usage(one) and not one["quarantined"]}
         if not reporting:
             return None

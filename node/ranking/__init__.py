@@ -38,6 +38,7 @@ from collections.abc import Callable, Iterable
 from node.ranking import commands, queries
 from node.ranking.compiling.groups import Group
 from node.ranking.settings import ModelSettings, RankingSettings
+lazy from node.ranking.compiling import compiled, compiler
 lazy from node.ranking.machine import RankingMachine
 
 __all__ = ["ModelSettings", "RankingMachine", "RankingSettings", "commands", "queries", "warm"]
@@ -47,8 +48,6 @@ def warm(say: Callable[[str], None] | None = None, groups: Iterable[Group] = tup
     """Compile the model's arithmetic unless the cache folder has it, and load it. Compiling takes many seconds, so call this
     before anything waits for a node. Its messages go to `say`, by default to standard error. What is not in `groups` is compiled
     when it is first used."""
-    from node.ranking.compiling import compiled, compiler
-
     for group in groups:
         compiler.load(say or compiler.print_message, group)
     compiled.load()

@@ -15,6 +15,7 @@ from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule
 from node.settings import Settings
 from node.storage.compaction import Compaction
+lazy from consensus.bft.core import BftCore
 
 NOT_THE_OPERATOR: Final = "only the operator may take a backup; `operator` in the node's configuration names the certificate"
 PART_BYTES: Final = 1 << 20
@@ -66,8 +67,6 @@ class Backups:
         return self._compaction.piece_for(owner, request, now) or _refused(Code.BUSY, "it has sent too many pieces")
 
     def _history(self, height: int, owner: str, effects: Effects) -> HistoryPart | QueryRefused:
-        from consensus.bft.core import BftCore  # here, because a Raft node starts faster without it
-
         core = self._core
         if not isinstance(core, BftCore):
             return _refused(Code.BAD_QUERY, "only a BFT node has blocks")

@@ -2,14 +2,13 @@
 the committees that have followed the one they know (`consensus.bft.epochs.lineage`)."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from consensus.core import ChangesCommittee, NodeId, Out
 from node.effects import Connection, Effects
 from node.protocol import ChangeCommittee, Code, CommitteeRequest, Committees, MembersAnswer
-
-if TYPE_CHECKING:
-    from consensus.bft.epochs.lineage import Lineage
+lazy from consensus.bft.epochs.lineage import Lineage
+lazy from consensus.bft.roster import decode_roster
 
 NOT_THE_OPERATOR: Final = "only the operator may change the members; `operator` in the node's configuration names the certificate"
 MAX_HANDOVERS: Final = 8
@@ -30,8 +29,6 @@ class CommitteeDesk:
 
     def change(self, message: ChangeCommittee, owner: str, now: int, out: Out) -> MembersAnswer:
         """Pass the request of the client `owner` to the core, and return the answer."""
-        from consensus.bft.roster import decode_roster  # here, because a Raft node starts faster without it
-
         if owner != self._operator:
             return MembersAnswer(message.request, Code.BAD_COMMAND, NOT_THE_OPERATOR, None)
         if self._core is None:

@@ -17,15 +17,13 @@ import itertools
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from consensus.bft.block import Block, batch_digest, decode_block, genesis
 from consensus.bft.certificates import decode_qc
 from consensus.bft.committee import Committee
 from consensus.bft.signing import Keyring
-
-if TYPE_CHECKING:
-    from consensus.bft.epochs.lineage import Lineage
+lazy from consensus.bft.epochs.lineage import Lineage
 
 VERSION: Final = 2
 """The format of a proof with handovers."""

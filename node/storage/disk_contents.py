@@ -16,6 +16,8 @@ from node.storage import forgetting, snapshot
 from node.storage.journal import ADVICE, SPARE, Journal, JournalCorrupt, JournalMissing, RecoveredJournal
 from node.storage.segment import Identity
 from node.storage.snapshot import SnapshotCorrupt
+lazy from consensus.bft.block import decode_block
+lazy from consensus.bft.storage.records import BASE, forgotten
 
 _IN_USE: Final = ("journal-", "snapshot-", SPARE, snapshot.SPARE)
 """Prefixes of the files whose bytes a node reads or overwrites. Archived segments are not among them."""
@@ -54,8 +56,6 @@ def read_disk(
         sometimes("recovery: a BFT member finds damage, and gives up its files")
         forgetting.declare_lost(disk)
         cause = found
-    from consensus.bft.storage.records import forgotten  # here, because a Raft node starts faster without these modules
-
     consequence = forgetting.start_anew(disk, identity, [forgotten()], salt=int.from_bytes(entropy(4), "little"))
     anew = _read(disk, identity, archive, reserve, heals=False)
     anew.notes.append(f"{cause}; {consequence}")
@@ -112,9 +112,6 @@ def _read_or_explain(disk: Disk, identity: Identity, archive: bool, reserve: int
 
 def _base_index(records: Sequence[Record]) -> int:
     """Return the last entry that a BFT journal leaves to a snapshot."""
-    from consensus.bft.block import decode_block
-    from consensus.bft.storage.records import BASE
-
     return max((decode_block(data).index for kind, data in records if kind == BASE), default=0)
 
 

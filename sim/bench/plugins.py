@@ -8,6 +8,7 @@ from node.io.config import plugins
 from node.io.config.abilities import abilities_of
 from node.io.config.plugins import PluginError, is_plugin
 from sim.bench.loads import Load
+lazy from sim.virtual import subjects
 
 
 def names(nodes: int) -> tuple[NodeId, ...]:
@@ -27,8 +28,6 @@ def new_cores(spec: str, members: Sequence[NodeId], rng: Random) -> dict[NodeId,
     found = plugins.protocol(spec)
     make = found.make
     if found.byzantine:
-        from sim.virtual import subjects  # here, because it loads the simulator
-
         make = subjects.protocol(spec).make  # with simulated keys
     return {name: make(name, members, Random(rng.getrandbits(60))) for name in members}
 

@@ -6,6 +6,9 @@ import click
 
 from node.io.terminal import echo
 from sim.cli.command_line import print_json_error
+lazy from sim.foreign import janitor
+lazy from sim.local.network import namespaces
+lazy from sim.local.network.links import LinksError
 
 
 @click.command()
@@ -15,10 +18,6 @@ def clean(as_json: bool) -> None:
 
     Runs that are still going on are not touched, and neither are the folders of runs and clusters. Mounts, loop devices and
     disk images need no cleaning, because they end with their run. The exit code is 2 if something could not be removed."""
-    from sim.foreign import janitor
-    from sim.local.network import namespaces
-    from sim.local.network.links import LinksError
-
     removed, stuck = ([str(folder) for folder in folders] for folders in janitor.clean())
     problems = [f"cannot remove {folder}" for folder in stuck]
     try:

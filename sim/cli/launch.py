@@ -18,6 +18,8 @@ from node.version import VERSION
 from sim import invocation
 from sim.cli import command_line
 from sim.cli.groups import Entry, TaskGroup, entries, stand_in
+lazy from sim import native
+lazy from sim.cli.partition.native_choice import choose
 
 SECTIONS: Final = {
     "Run a replicated model": (
@@ -46,8 +48,6 @@ COMPLETE: Final = "_RIDETHROUGH_COMPLETE"
 
 def _show_version(context: click.Context, option: click.Parameter, is_given: bool) -> None:
     if is_given and not context.resilient_parsing:
-        from sim import native
-
         echo(f"ridethrough {VERSION} ({native.kind_of_nodes()})")
         context.exit()
 
@@ -114,16 +114,10 @@ def launch(tool: str) -> None:
 def _load(tool: str, words: list[str]) -> ModuleType:
     """Import a tool. Compiled modules must be chosen before any of them is imported."""
     if tool == "partition":
-        from sim.cli.partition.native_choice import choose
-
         choose(words)
     elif tool == "bench" and _measures_plugin(words):
-        from sim import native
-
         native.forgo()
     elif tool == "bench" and words[:1] not in (["sickness"], ["slowness"]):  # their world cannot inherit from a compiled class
-        from sim import native
-
         native.use()
     with _ended_by_ctrl_c():
         return importlib.import_module(TOOLS[tool].module)

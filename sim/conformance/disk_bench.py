@@ -14,11 +14,11 @@ from node.disk import Disk
 from sim.virtual.hosts.disk.faults import FullDisk
 from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
+lazy from node.io.disk.file_disk import FileDisk  # it needs Linux, and a user's disk is tested on every system
+lazy from sim.local.power_loss import cut_power
 
 
 def _file_disk(folder: Path, marks_folder: Path | None = None) -> Disk:
-    from node.io.disk.file_disk import FileDisk  # it needs Linux, and a user's disk is tested on every system
-
     return FileDisk(folder, marks_folder)
 
 
@@ -66,8 +66,6 @@ class Bench:
         if self.marks_folder is None:
             loss: PowerLoss = self.disk.cut(rng)
             return loss
-        from sim.local.power_loss import cut_power
-
         self.disk.close()
         loss = cut_power(self.home / "data", self.marks_folder, rng)
         self.disk = self.open()

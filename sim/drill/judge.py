@@ -63,6 +63,7 @@ from sim.local.folder.layout import load as load_cluster
 from sim.report.run_folder import iterate_metrics, read_facts
 from sim.scenario.scenario import Scenario, plugin_of
 from sim.workload.stream import Stream
+lazy from sim.drill.quality import Replays, measure_quality
 
 ROUNDING_S: Final = 0.01
 """A cut that is planned to last until the end may end this much earlier, because planned times are rounded."""
@@ -189,8 +190,6 @@ def judge(
         # ranking quality and the values of keys. So neither is checked.
         say("writing the verdict")
     elif stream is not None:
-        from sim.drill.quality import Replays, measure_quality  # compiles the model, which no other drill needs
-
         say("measuring the ranking quality, with and without power cuts")
         replays = Replays(checked.log, stream.head(facts["interactions_sent"]), scenario.writes.batch, run.first_limits)
         qualities = measure_quality(replays, scenario)

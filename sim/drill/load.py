@@ -35,6 +35,7 @@ from sim.workload.kv import Ask, KvMix, draw_consistency
 from sim.workload.recorded_feed import RecordedFeed
 from sim.workload.retries import RETRY_RATIO, UNLIMITED, Budget
 from sim.workload.stream import Pair, Stream
+lazy from node.ranking.answering.rows import decode_rows
 
 KNOWN_S: Final = 1.0
 APPLIED_S: Final = 0.5
@@ -219,7 +220,6 @@ class HarmlessWriter(Writer):
 
 async def users_of_model(client: Client) -> list[Id] | None:
     """Return some users for whom a cluster's model can be asked, or None if the model has no data."""
-    from node.ranking.answering.rows import decode_rows  # loads the model's code, which drills of other machines do not need
 
     async def ask(query: bytes) -> bytes:
         # A replica that is behind might call the model empty.

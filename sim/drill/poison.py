@@ -7,7 +7,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -24,9 +24,8 @@ from sim.drill.load import OperationRecorder, Writer
 from sim.scenario.scenario import ScenarioFault
 from sim.workload import client_operations
 from sim.workload.stream import DEPTH, Pair, Stream
-
-if TYPE_CHECKING:
-    from sim.drill.quality import Replays
+lazy from sim.drill.quality import Replays
+lazy from sim.workload.quality import FullRanking
 
 USERS_IN_COMMAND: Final = commands.MAX_ROWS // (2 * DEPTH)
 BAIT: Final = 2000
@@ -107,8 +106,6 @@ def check_recovery(
     faults: Sequence[FaultRecord], operations: Sequence[Operation], replays: Replays, required: Requirements
 ) -> list[Result]:
     """Return the checks of a run with a fault of kind `poison`, and the reasons why it proves nothing."""
-    from sim.workload.quality import FullRanking  # compiles the model, which a drill of another machine does not need
-
     fault = next((fault for fault in faults if "poison" in fault), None)
     if fault is None:
         return []

@@ -50,6 +50,7 @@ from sim.virtual.drills.drill_world import VirtualDrillWorld
 from sim.workload import movielens
 from sim.workload.stream import MIN_ITEMS, Stream
 from sim.workload.synthetic import synthetic
+lazy from sim.drill import real_worlds
 
 LOCAL: Final = "local"
 VIRTUAL: Final = "virtual"
@@ -107,8 +108,6 @@ def run(
         run_program(RidethroughDrill, made, order)
         draw(made, scenario, seed, command, folder)
         return judge(folder, scenario, stream, say, made.signatures)
-
-    from sim.drill import real_worlds
 
     if subject is not None:
         run_program(real_worlds.SystemDrill, real_worlds.SystemDrillWorld(subject, scenario, folder), order)
@@ -321,8 +320,6 @@ def carry_out(
 def _in_fork(drill: Callable[[Callable[[str], None]], DrillResult], progress: Callable[[str], None]) -> DrillResult:
     """The drill of a system changes the namespaces of its process, which the caller must be spared. `progress` is called here."""
     require_linux("testing another program")
-    from sim.drill import real_worlds
-
     lines, sender = multiprocessing.Pipe(duplex=False)
 
     def pass_on() -> None:
@@ -376,8 +373,6 @@ def prepare(name: str | dict[str, Any] | None, options: DrillOptions, seed: int 
     warnings: list[str] = []
     subject = None
     if options.system is not None:
-        from sim.drill import real_worlds
-
         subject = real_worlds.subject_of(options.system, scenario, file or SCENARIO_FILE, options.kill_only)
         subject = replace(subject, allow_stale_reads=options.allow_stale_reads)
         options = replace(options, system=subject.name)
@@ -501,8 +496,6 @@ def _check_world(scenario: Scenario, world: str, links: str) -> None:
                 raise ScenarioError(
                     f"[[faults]] number {place}: {fault.kind} is not possible with --links namespaces; use --links relay"
                 )
-        from sim.drill import real_worlds
-
         real_worlds.namespaces.check()
 
 

@@ -15,14 +15,13 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy from multiprocessing.synchronize import Event
 
 from node.system import cores as cores
 from node.system import forking_beside_threads
 from sim import native
-
-if TYPE_CHECKING:
-    from multiprocessing.synchronize import Event
+lazy from sim.values import can_be_imported_again
 
 MAX_JOBS: Final = 1024
 """The most local worker processes that a caller may ask for."""
@@ -89,8 +88,6 @@ def processes(
 
     Without `FORKS`, processes are always spawned, and import the main script and the user's `modules` again. If they could not,
     as in a notebook, this process runs the tasks itself, and does not call `begin`."""
-    from sim.values import can_be_imported_again
-
     hooks = []
     if FORKS:
         if not method or native.sources_changed():

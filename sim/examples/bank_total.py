@@ -1,13 +1,8 @@
 """An oracle for the state machine `sim.examples.bank`. It checks after every log entry that the total of all accounts on the
 node is still the initial total."""
 
-from typing import TYPE_CHECKING
-
-from ridethrough import Oracle
+from ridethrough import Host, Oracle
 from sim.examples.bank import ACCOUNTS, EACH, TOTAL
-
-if TYPE_CHECKING:
-    from ridethrough import Host
 
 
 class BankTotal(Oracle):

@@ -2,12 +2,8 @@
 run slow. Some of the nodes restart when the voltage comes back."""
 
 from random import Random
-from typing import TYPE_CHECKING
 
-from ridethrough import TURN_US, UNTIL_THE_END, ActiveFault, Course, Kind, Params, Topology
-
-if TYPE_CHECKING:
-    from ridethrough import World
+from ridethrough import TURN_US, UNTIL_THE_END, ActiveFault, Course, Kind, Params, Topology, World
 
 
 def brown_out(world: World, running: ActiveFault) -> Course:

@@ -17,12 +17,9 @@ import signal
 import stat
 import sys
 import time
+lazy from typing import Any, Final, NoReturn  # it would take a quarter of a keeper's time
 
 from sim import system_calls as calls
-
-TYPE_CHECKING = False  # to import `typing` would take a quarter of a keeper's time
-if TYPE_CHECKING:
-    from typing import Any, Final, NoReturn
 
 MAX_LOG_BYTES: Final = 32 << 20
 """Of a program that prints more than this, the middle of the output is left out."""

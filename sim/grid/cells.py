@@ -22,6 +22,7 @@ from sim.linux import require_linux
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import ClusterShape, Scenario, ScenarioError
 from sim.scenario.writing import to_toml, values_of
+lazy from sim.drill.real_worlds import in_isolation
 
 MAX_RUNS: Final = 2000
 """Cells times seeds. Each run keeps a folder of some megabytes."""
@@ -164,8 +165,6 @@ def check(cells: Sequence[Cell], options: DrillOptions) -> Checked:
     if options.system is None:
         return _check(cells, options)
     require_linux("testing another program")
-    from sim.drill.real_worlds import in_isolation
-
     return in_isolation(lambda _: _check(cells, options))  # preparing the drill of a system changes the process's namespaces
 
 

@@ -25,6 +25,7 @@ from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import ScenarioError
 from sim.systems.system import SystemUnavailable
 from sim.workload.stream import DataError
+lazy from sim.drill.real_worlds import in_isolation
 
 FINISHED: Final = "report.html"
 """A drill writes this file last."""
@@ -61,8 +62,6 @@ def carry_out(task: Task) -> str:
         if task.options.system is None:
             _drill(task)
         else:
-            from sim.drill.real_worlds import in_isolation
-
             in_isolation(lambda _: _drill(task))
     except RUN_ERRORS as error:
         return str(error) or type(error).__name__

@@ -7,6 +7,8 @@ from pathlib import Path
 from textwrap import fill
 from typing import Any, Final
 
+lazy from matplotlib.ticker import LogLocator, NullLocator, PercentFormatter
+
 from sim.drill.run import LOCAL, VIRTUAL
 from sim.grid.horizontal import title_among
 from sim.grid.phases import DURING, LOAD, SHARES
@@ -146,8 +148,6 @@ def _horizontal_title(result: GridResult) -> str:
 
 def _scale(axes: Any, figure: str, known: Sequence[float]) -> None:
     """Begin at 0. But if a fault multiplies a figure, only a logarithmic axis still shows the differences without the fault."""
-    from matplotlib.ticker import LogLocator, NullLocator, PercentFormatter
-
     if figure in SHARES or figure.endswith("_share"):
         axes.set_ylim(-0.05, 1.05)
         axes.yaxis.set_major_formatter(PercentFormatter(1, decimals=0))

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TextIO
+from typing import Any, Final, TextIO
 
 import trio
 
@@ -44,9 +44,9 @@ from sim.local.results import ClusterStatus, NodeStatus, ReplicaStatus
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
-
-if TYPE_CHECKING:
-    from sim.check.audit.audit import ArchivedLog, AuditReport
+lazy from sim.check.audit.audit import ArchivedLog, AuditReport
+lazy from sim.check.audit.folders import read_disk
+lazy from sim.check.audit.sources import source_of
 
 STATUS_SECONDS: Final = 0.7
 """How long a node may take to answer a status request."""
@@ -311,10 +311,6 @@ def verify(folder: Path, live: bool = False) -> AuditReport:
 @contextlib.contextmanager
 def archived_log(folder: Path, live: bool) -> Iterator[ArchivedLog]:
     """Provide the log on which the disks of all honest nodes agree. `live`: see `verify`."""
-    from sim.check.audit.audit import ArchivedLog  # imports numpy, which the other commands do not need
-    from sim.check.audit.folders import read_disk
-    from sim.check.audit.sources import source_of
-
     cluster = layout.load(folder)
     supervisor = Control(cluster.folder)
     if supervisor.running and not live:

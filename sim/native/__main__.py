@@ -14,6 +14,7 @@ import click
 from node.io.terminal import echo
 from sim.native.build import CannotCompile, CompileError, make
 from sim.native.finder import NATIVE, use
+lazy from sim.native.wheel import make_wheel  # it loads modules that `status` must not find imported
 
 FAILED, CANNOT_COMPILE, INTERRUPTED = 1, 3, 130
 
@@ -34,8 +35,6 @@ def build_() -> None:
 @click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
 def wheel(folder: Path) -> None:
     """Build a wheel with compiled modules in FOLDER."""
-    from sim.native.wheel import make_wheel  # this loads LLVM, and modules that `status` must not find imported
-
     with _reporting_failures():
         echo(f"the wheel is {make_wheel(folder)}")
 

@@ -9,6 +9,11 @@ from pathlib import Path
 from textwrap import fill
 from typing import Any, Final
 
+lazy import matplotlib
+lazy from matplotlib.figure import Figure
+lazy from matplotlib.text import Text
+lazy from matplotlib.ticker import LogFormatter, LogFormatterMathtext
+
 from node import escape
 
 COLOURS: Final = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00")
@@ -34,9 +39,6 @@ _LETTERS_AN_INCH: Final = 23
 @contextmanager
 def plotting(to: Path | StringIO, width: float, height: float, caption: str = "") -> Iterator[Any]:
     """Provide an empty matplotlib figure of this size in inches, and `save` it at the end of `with`."""
-    import matplotlib  # most commands draw nothing, and need not wait for this import
-    from matplotlib.figure import Figure
-
     with matplotlib.rc_context(rc=STYLE):
         canvas = Figure(figsize=(width, height), layout="constrained")
         yield canvas
@@ -46,9 +48,6 @@ def plotting(to: Path | StringIO, width: float, height: float, caption: str = ""
 def save(canvas: Any, path: Path | StringIO, caption: str) -> None:
     """Write a plot with a caption in small print below it: to a file, in the format that its name says, or as SVG text. SVG gets
     no date, so that the same figures give the same file. Raises OSError, and ValueError if the file's type is unknown."""
-    from matplotlib.text import Text
-    from matplotlib.ticker import LogFormatter, LogFormatterMathtext
-
     for axis in (axis for axes in canvas.axes for axis in (axes.xaxis, axes.yaxis)):
         # The labels of a logarithmic axis are formulas by default, and those are not parsed.
         if isinstance(axis.get_major_formatter(), LogFormatterMathtext):

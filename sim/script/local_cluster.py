@@ -56,6 +56,9 @@ from sim.script.options import (
 )
 from sim.script.recording import Recording
 from sim.values import plain, plugin_folders
+lazy from node.admin.backup import surveying
+lazy from sim.local import disaster
+lazy from sim.script import verification
 lazy from sim.script.verification import Verification
 
 _PORT_ATTEMPTS: Final = 3
@@ -480,8 +483,6 @@ class LocalCluster(ScriptedCluster):
         """Check that the logs on the disks of all honest nodes agree, that they have every write which this object's clients had
         acknowledged, and that those clients got the right answers. The result is false unless all that holds, and it says what
         was not checked. `live`: check a copy; by default if the cluster runs. With False, a running cluster is refused."""
-        from sim.script import verification  # imports numpy, which most commands do not need
-
         # The disks come last, so that they have everything that clients and nodes have reported.
         operations = self.history
         status = self.status() if operations and self.running else None
@@ -506,8 +507,6 @@ class LocalCluster(ScriptedCluster):
     def backup(self, target: str | os.PathLike[str]) -> dict[str, Any]:
         """Write the cluster's state to a new folder, with every write that was acknowledged before. Returns the contents of its
         `backup.toml`. With BFT, `recover` needs the `fingerprint` in it; keep that apart from the backup."""
-        from sim.local import disaster  # here, because it loads much of the node
-
         return disaster.backup(self.folder, Path(target))
 
     @classmethod
@@ -516,9 +515,6 @@ class LocalCluster(ScriptedCluster):
     ) -> Self:
         """Create a new cluster in `folder` with the state of a backup. It is not started yet. `trust`: for BFT, the fingerprint
         that `backup` has returned, or the old cluster's folder."""
-        from node.admin.backup import surveying
-        from sim.local import disaster
-
         if not is_file(Path(backup) / surveying.BACKUP_FILE):
             raise ClusterError(f"{backup}: not a backup, because it has no {surveying.BACKUP_FILE}")
         layout.require_unused(Path(folder))

@@ -9,6 +9,7 @@ from typing import Final
 
 from consensus.signatures import signature_of
 from sim.systems.system import System, SystemUnavailable, offers
+lazy from node.io.config import plugins
 
 SHIPPED: Final = {
     "sqlite": "sqlite:Sqlite",
@@ -78,8 +79,6 @@ def shipped(name: str) -> type[System]:
 
 
 def _own(spec: str) -> type[System]:
-    from node.io.config import plugins  # not at the top: `--help` needs only the names
-
     module, _, name = spec.partition(":")
     if module.endswith(".py") or "/" in module or not name:
         stem = module.rpartition("/")[2].removesuffix(".py")

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import command_imports
 import pytest
 from installing import ROOT, environment, install
 
@@ -71,6 +72,10 @@ def run(programs, tmp_path):
 
 def test_the_version_says_that_nodes_are_compiled(run):
     assert run("ridethrough", "--version").stdout.endswith("(compiled)\n")
+
+
+def test_no_command_imports_more_than_it_needs(run):
+    assert json.loads(run("python", command_imports.__file__).stdout) == []
 
 
 def test_compiled_and_interpreted_nodes_ride_through_cuts_together(run):

@@ -1,18 +1,46 @@
-"""A program that prints, as JSON, which slow or optional modules each command has imported when it begins to work, and likewise
-a node, a client and the pytest plugin. It needs only the installed package, so that it can also test a wheel."""
+"""Which slow or optional modules each command may have imported when it begins to work, and likewise a node and a client.
+
+As a program, this file prints those that were imported nevertheless. It needs only the installed package, so it can also test a
+wheel, in whose compiled modules a lazy import would be eager."""
 
 import contextlib
 import io
 import json
 import os
 import sys
+from fnmatch import fnmatch
+from functools import partial
 from importlib import import_module
+from pathlib import Path
 
-WATCHED = (
-    "asyncio", "compression.zstd", "consensus.bft.core", "cryptography", "distributed", "hypothesis", "jinja2", "llvmlite",
-    "matplotlib", "nacl", "numba", "numpy", "openpyxl", "prometheus_client", "pyarrow", "pytest", "rich", "sim.virtual.world",
-    "sqlite3", "structlog", "trio",
-)  # fmt: skip
+NETWORK = {"trio", "cryptography", "structlog", "asyncio"}  # structlog imports asyncio
+SIMULATOR = {"sim.virtual.world", "consensus.bft.core", "cryptography", "numpy", "jinja2"}
+NEVER = {"distributed", "hypothesis", "llvmlite", "matplotlib", "nacl", "numba", "openpyxl", "pyarrow", "pytest", "sqlite3"}
+WATCHED = NETWORK | SIMULATOR | NEVER | {"prometheus_client", "rich"}
+
+REAL_CLUSTER = NETWORK | {"prometheus_client", "rich"}
+BOTH_WORLDS = REAL_CLUSTER | SIMULATOR
+ALLOWED = {
+    "a node": NETWORK,
+    "a client": NETWORK | {"rich"},  # structlog imports it if it is installed
+    "cluster *": REAL_CLUSTER,
+    "model *": NETWORK | {"rich"},
+    "drill compare": {"numpy", "rich"},
+    "drill export": {"numpy", "rich"},
+    "drill placement": {"rich"},
+    "drill map": {"rich"},
+    "drill *": BOTH_WORLDS,
+    "partition list": {"consensus.bft.core", "numpy"},
+    "partition *": SIMULATOR | {"rich"},
+    "bench systems": BOTH_WORLDS,
+    "bench sickness": BOTH_WORLDS,
+    "bench slowness": BOTH_WORLDS,
+    "bench *": REAL_CLUSTER | {"consensus.bft.core"},
+    "check-history": {"rich"},
+    "crash-test": {"trio"},
+    "*": set(),  # the package, and the help of a group of commands
+}
+"""The first pattern that matches counts."""
 
 
 def in_child(work):
@@ -32,22 +60,26 @@ def in_child(work):
     return json.loads(text)
 
 
-def imports_of(work):
+def unwanted_imports(who, work):
+    allowed = next(names for pattern, names in ALLOWED.items() if fnmatch(who, pattern))
+
     def watch():
         work()
-        return [name for name in WATCHED if name in sys.modules]
+        return [f"{who} imports {name}" for name in sorted(WATCHED - allowed) if name in sys.modules]
 
     return in_child(watch)
 
 
 def command_lines():
+    """Returns each tool, and one command of each module."""
     from sim.cli.groups import entries
     from sim.cli.launch import ridethrough
 
     lines = []
     for tool in entries(ridethrough.sections):
         commands = entries(getattr(ridethrough.get_command(None, tool), "sections", {}))
-        lines += [tool, *(f"{tool} {command}" for command in commands)]
+        by_module = {command.module: f"{tool} {name}" for name, command in commands.items()}
+        lines += [tool, *by_module.values()]
     return lines
 
 
@@ -64,7 +96,7 @@ def load_command(line):
 def load_node():
     from node.io import compiled_modules
 
-    compiled_modules.choose_for_node(["--config", sys.argv[1]])
+    compiled_modules.choose_for_node(["--config", "config.toml"])
     import_module("node.io.server.command")
 
 
@@ -73,8 +105,7 @@ def load_client():
 
 
 if __name__ == "__main__":
-    found = {line: imports_of(lambda line=line: load_command(line)) for line in in_child(command_lines)}
-    found["a node"] = imports_of(load_node)
-    found["a client"] = imports_of(load_client)
-    found["the package"] = imports_of(lambda: import_module("ridethrough"))
-    print(json.dumps(found))
+    Path("config.toml").touch()
+    works = {line: partial(load_command, line) for line in in_child(command_lines)}
+    works |= {"a node": load_node, "a client": load_client, "the package": partial(import_module, "ridethrough")}
+    print(json.dumps([*unwanted_imports(who, work) for who, work in works.items()]))

@@ -26,6 +26,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+lazy from jinja2 import Environment, StrictUndefined
+
 from consensus.bft.committee import Committee
 from consensus.bft.epochs.lineage import Lineage
 from consensus.quorum import majority
@@ -585,7 +587,5 @@ def introduction(deployment: Deployment) -> str:
 
 def fill(template: str, **values: Any) -> str:
     """Return a file of the folder `templates`, with the values in their places."""
-    from jinja2 import Environment, StrictUndefined  # other commands do not need it
-
     text = (Path(__file__).parent / "templates" / template).read_text(encoding="utf-8")
     return Environment(undefined=StrictUndefined, keep_trailing_newline=True).from_string(text).render(values)

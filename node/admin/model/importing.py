@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack
 import trio
@@ -25,9 +25,7 @@ from node.protocol import Consistency
 from node.ranking import commands, queries, switching
 from node.ranking.batches import batches
 from node.ranking.ids import Id
-
-if TYPE_CHECKING:
-    from node.ranking.answering.rows import TableRows
+lazy from node.ranking.answering.rows import TableRows, decode_rows
 
 WINDOW: Final = 64
 """Maximum number of commands in flight."""
@@ -120,8 +118,6 @@ async def titles_to_set(client: Client, titles: Mapping[Id, str], *, overwrite: 
 
 async def _pages(client: Client, table: str, stats: Mapping[str, Any]) -> AsyncGenerator[TableRows]:
     """Yield all rows of the table `users` or `items`. Raises QueryFailed."""
-    from node.ranking.answering.rows import decode_rows  # imports numpy, which most imports do not need
-
     first, total = 0, stats[table]
     while first < total:
         query = queries.rows(table, commands.LIVE, first, details=stats["model"] > 1)

@@ -16,6 +16,8 @@ from functools import lru_cache
 from itertools import repeat
 from typing import Any, Final
 
+lazy from dateutil import parser
+
 from node.admin.tables.dates import ORDERS, DateOrder, ShortDate, all_since_1970_us, compact_us, since_1970_us, split_date
 from node.admin.tables.placeholders import MISSING, is_missing, may_be_missing, may_be_total
 from node.admin.tables.source import UnreadableTable
@@ -473,8 +475,6 @@ def _after_1971_us(moments: Sequence[datetime]) -> list[int] | None:
 @lru_cache(maxsize=1 << 14)
 def _written(text: str) -> datetime:
     """Read a date with the name of its month, or in another rare form. Raises ValueError."""
-    from dateutil import parser  # slow to import, and seldom needed
-
     if len(text) > 80:
         raise ValueError(text)
     # dateutil takes what is missing from a default, and reads GMT+1 as POSIX does, an hour behind.

@@ -7,6 +7,8 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+lazy import charset_normalizer
+
 from node.admin.tables.source import Source, UnreadableTable, unicode_encoding
 
 MAX_LINE: Final = 1 << 20
@@ -53,8 +55,6 @@ def _legacy_encoding(name: str, block: bytes) -> str:
     runs = re.findall(r"[^\0-\x7f]+", b"\n".join(lines).decode("cp1252", "replace"))
     if sum(_WESTERN.fullmatch(run) is not None for run in runs) >= 0.8 * len(runs):
         return "cp1252"
-    import charset_normalizer  # slow to import, and seldom needed
-
     guesses = [match.encoding for match in charset_normalizer.from_bytes(b"\n".join(lines))][:3]
     raise UnreadableTable(
         f"{name}: the text is neither UTF-8 nor Windows-1252, as in {lines[0][:60]!r}",

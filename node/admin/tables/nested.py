@@ -10,6 +10,9 @@ from importlib.util import find_spec
 from itertools import islice
 from typing import Any, Final
 
+lazy import pyarrow
+lazy from pyarrow import compute, parquet, types
+
 from node.admin.tables.batch import Batch
 from node.admin.tables.cells import RoundedFloat
 from node.admin.tables.delimited import read_lines
@@ -145,9 +148,6 @@ class Parquet(Table):
                 f"{self.name}: Parquet needs the package pyarrow, the optional extra `tables`: "
                 "pip install pyarrow; CSV needs no package"
             )
-        import pyarrow
-        from pyarrow import parquet
-
         self._errors: tuple[type[Exception], ...] = (pyarrow.ArrowException, OSError, ValueError, OverflowError, KeyError)
         self._read = 0
         try:
@@ -159,8 +159,6 @@ class Parquet(Table):
         self.columns = [_name(path) for path in self._paths]
 
     def _leaves(self, path: FieldPath, kind: Any) -> Iterator[FieldPath]:
-        from pyarrow import types
-
         is_list = types.is_list(kind) or types.is_large_list(kind)
         if len(path) >= MAX_DEPTH:
             yield path
@@ -230,8 +228,6 @@ class Parquet(Table):
             start += length
 
     def _values(self, column: Any) -> list[Any]:
-        import pyarrow
-
         if pyarrow.types.is_timestamp(column.type):  # Python's times have no nanoseconds, and zones would need a database
             column = column.cast(pyarrow.timestamp("us"), safe=False)
         elif pyarrow.types.is_float32(column.type):  # 3.7 is 3.70000005 otherwise
@@ -247,8 +243,6 @@ class Parquet(Table):
 
 
 def _array(batch: Any, path: FieldPath) -> Any:
-    from pyarrow import compute, types
-
     array = batch.column(path[0])
     for key in path[1:]:
         if key is _EACH:

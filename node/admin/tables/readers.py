@@ -13,6 +13,8 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
+lazy import openpyxl
+
 from node.admin.tables.batch import Batch, gathered
 from node.admin.tables.delimited import SEPARATORS, SPACES, Splitter, find_encoding, read_lines
 from node.admin.tables.nested import JsonLines, Parquet
@@ -299,8 +301,6 @@ class _DelimitedGrid(_Grid):
 
 class _Workbook(_Grid):
     def __init__(self, source: Source, form: Format, knows: KnowsHeader, stack: ExitStack) -> None:
-        import openpyxl  # takes a quarter of a second
-
         super().__init__(source, form, knows)
         for part in zipfile.ZipFile(source.unpacked()).infolist():
             limit = MAX_SHEET_BYTES if part.filename.startswith("xl/worksheets/") else MAX_WORKBOOK_PART_BYTES

@@ -10,6 +10,9 @@ from pathlib import Path
 from types import NoneType, TracebackType
 from typing import Any, Final, get_args, get_type_hints
 
+lazy import pyarrow
+lazy from pyarrow import parquet
+
 from node import escape
 
 CSV: Final = "csv"
@@ -75,9 +78,6 @@ class _ParquetFile:
     """A table as Parquet. Columns have the types of the fields; missing values are null."""
 
     def __init__(self, path: Path, row: type[Any]) -> None:
-        import pyarrow
-        from pyarrow import parquet
-
         types = {int: pyarrow.int64(), float: pyarrow.float64(), bool: pyarrow.bool_(), str: pyarrow.string()}
         self._schema = pyarrow.schema(
             [pyarrow.field(name, types[kind], nullable=missing) for name, (kind, missing) in columns(row).items()]

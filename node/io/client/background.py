@@ -4,16 +4,14 @@ import contextlib
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+lazy import asyncio
 
 import trio
 
 from node.io import fork
 from node.io.client import green_threads
 from node.io.client.types import ClientError
-
-if TYPE_CHECKING:
-    import asyncio
 
 CLOSED: Final = "this client is closed"
 
@@ -71,8 +69,6 @@ class ClientThread[Client]:
 
     async def run_for_asyncio[T](self, ask: Callable[[Client], Awaitable[T]]) -> T:
         """Like `run`, but only the calling asyncio task waits. If that is cancelled, so is `ask`."""
-        import asyncio  # nodes and blocking programs do not pay for this import
-
         token = self._running_token()
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         scope = trio.CancelScope()

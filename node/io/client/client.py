@@ -21,6 +21,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final, Protocol, cast
+lazy import asyncio
 
 import trio
 
@@ -88,6 +89,7 @@ from node.protocol import (
     UnreachableMembers,
 )
 from node.replica.status import StatusFields
+lazy from node.io.client import asyncio_writes
 
 __all__ = [
     "BadCommand",
@@ -277,8 +279,6 @@ class Client:
         if callback is not None and not callable(callback):
             raise WrongWriteArgument(f"callback must be a function of one argument, not {arguments.shown(callback)}")
         if self._background is not None and (background := self._other_thread()):
-            from node.io.client import asyncio_writes  # it imports asyncio
-
             return asyncio_writes.begin(background, command, deadline_s, callback)
         if self.recorder is not None:
             return self.recorder.write(self.writes, command, deadline_s, callback)
@@ -707,8 +707,6 @@ async def _open_in_any_loop(
         async with opening(events=events) as client:
             yield client
         return
-
-    import asyncio  # nodes and blocking programs do not pay for this import
 
     in_callers_loop = None if events is None else partial(call_soon, asyncio.get_running_loop(), events)
     thread = ClientThread(name, opening(events=in_callers_loop))

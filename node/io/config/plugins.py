@@ -26,7 +26,9 @@ from node.machine import Machine, MachineMistake
 from node.methods.declaration import StateMachine, role_of
 from node.methods.machine import MethodMachine
 from node.state.checked_machine import OPTIONAL_METHODS, CheckedMachine
+lazy from consensus.bft.committee import Committee
 lazy from consensus.seat import Seat
+lazy from node.io.security import keys
 
 FIRST_KIND: Final = wire.FIRST_PLUGIN_KIND
 """The messages of plugin protocols have kinds (type numbers) from here on (`consensus.wire`)."""
@@ -61,6 +63,10 @@ def byzantine_budget_of(nodes: int) -> int:
     return nodes - byzantine_quorum_of(nodes)
 
 
+type MakeSeated = Callable[[Seat, Random], Core]
+"""An alias, because a dataclass evaluates its annotations, which would import `Seat`."""
+
+
 @dataclass(slots=True, frozen=True)
 class ProtocolDescription:
     """A protocol: how to create its core (`consensus.core.Core`) on a node, and which nodes it needs for progress."""
@@ -75,7 +81,7 @@ class ProtocolDescription:
     """Number of nodes -> how many must be healthy and connected for progress."""
     budget: Callable[[int], int] = minority_of
     """Number of nodes -> how many may be lost permanently, including Byzantine ones."""
-    seated: Callable[[Seat, Random], Core] | None = field(default=None, kw_only=True)
+    seated: MakeSeated | None = field(default=None, kw_only=True)
     """(seat in the committee, random numbers) -> the core of that member. A protocol has this instead of `make` if it tolerates
     Byzantine members. Its clients then sign their requests, and believe only what enough members say."""
     strategies: tuple[Any, ...] = field(default=(), kw_only=True)
@@ -191,9 +197,6 @@ def _make_core(spec: str, found: Callable[..., Core], signature: str, *arguments
 
 def _trial_seat(members: Sequence[NodeId]) -> Seat:
     """Returns a seat of the first member with new keys, in order to find out whether a core can be made."""
-    from consensus.bft.committee import Committee  # here, because a Raft node starts faster without these modules
-    from node.io.security import keys
-
     key = keys.SigningKey()
     return Seat(members[0], Committee.usual("trial", 1, members), keys.MemberKeyring(key, dict.fromkeys(members, key.public)))
 

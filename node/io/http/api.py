@@ -28,6 +28,7 @@ from node.io.http.slots import Busy, RequestSlots
 from node.io.http.wire import OPENAPI, HttpError, Response, bad_request, compress, split_path, unavailable, unpack_body
 from node.io.monitoring.metrics import Metrics
 from node.io.security.credentials import Credentials
+lazy from node.io.http import openapi
 
 __all__ = ["App", "Backend", "Limits", "serve_http"]
 
@@ -156,8 +157,6 @@ class App:
     async def _describe(self, call: Call) -> Response:
         """GET /openapi.json: describes all routes of this node."""
         if self._document is None:
-            from node.io.http import openapi  # imported here, because it would slow down the start of a node
-
             routes = [(route.method, route.template) for route in self._routes]
             self._document = openapi.render(routes, call.backend.protocol)
         return Response(self._document, media_type=OPENAPI)

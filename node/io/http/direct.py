@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from node.io.http.calls import Backend, ServerState, mark_unverified
 from node.io.http.listen import Offer
@@ -28,9 +28,7 @@ from node.protocol import Answer, Consistency
 from node.ranking.commands import SERVING
 from node.ranking.ids import Id
 from node.ranking.queries import MODEL, Rank, Ranking, decode_query
-
-if TYPE_CHECKING:
-    from node.ranking.machine import RankingMachine
+lazy from node.ranking.machine import RankingMachine
 
 QUICK_S: Final = 0.0004
 """Most CPU time for a ranking that counts as quick. Meanwhile the server reads no other request, and the 24 that a node admits

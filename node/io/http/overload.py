@@ -27,7 +27,7 @@ import json
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
@@ -42,9 +42,7 @@ from node.ranking import queries
 from node.ranking.ids import Id
 from node.ranking.queries import SPARE_ITEMS, Ranking
 from node.requests.queries import OWN
-
-if TYPE_CHECKING:
-    from node.ranking.answering.fallback import Fallback
+lazy from node.ranking.answering.fallback import Fallback
 
 type Places = tuple[int, ...]
 """Positions in the list of popular items."""

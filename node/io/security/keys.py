@@ -16,6 +16,8 @@ from typing import Final
 
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+lazy import nacl.bindings
+lazy from nacl.exceptions import BadSignatureError
 
 from consensus.core import NodeId
 from node.io.durable_file import write_new
@@ -34,14 +36,10 @@ class SigningKeyError(Exception):
 def _sodium() -> ModuleType:
     """Returns libsodium, which signs and verifies in half the time that OpenSSL needs. It is loaded when first used, because Raft
     nodes start faster without it."""
-    import nacl.bindings
-
     return nacl.bindings
 
 
 def _bad_signature() -> type[Exception]:
-    from nacl.exceptions import BadSignatureError
-
     return BadSignatureError
 
 

@@ -14,6 +14,8 @@ import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, Final
+lazy import fcntl  # clients also run where fcntl and termios do not exist
+lazy import termios
 
 import trio
 
@@ -231,9 +233,6 @@ class TlsStream(trio.abc.HalfCloseableStream):
         unknown."""
         if self._socket is None or self.closed or not sys.platform.startswith("linux"):
             return 0, 0
-        import fcntl  # only here, because clients also run where these modules do not exist
-        import termios
-
         info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ACKNOWLEDGED.stop)
         under_way = fcntl.ioctl(self.fd, termios.TIOCOUTQ, bytes(4))
         return int.from_bytes(info[_ACKNOWLEDGED], sys.byteorder), int.from_bytes(under_way, sys.byteorder)

@@ -39,6 +39,7 @@ from node.io.server.server import Node
 from node.io.server.tuning import ask_for_short_slices, keep_free_memory, return_free_memory
 from node.storage.journal import JournalError
 from node.storage.snapshot import SnapshotError
+lazy from node.ranking.compiling import compiler
 
 REOPEN_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 """Signals that tools for log rotation send. By default, each would end the process without a word."""
@@ -136,8 +137,6 @@ def declare(path: Path) -> None:
 
 def compile_model() -> None:
     """Put the model's machine code into the preferred cache folder, so that a node does not have to compile it when it starts."""
-    from node.ranking.compiling import compiler
-
     folder = next(cache.folders(), None)
     if folder is None:
         fail(2, f"this user has no home folder; set {cache.VARIABLE} to a folder for the compiled model")

@@ -17,7 +17,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -29,10 +29,11 @@ from node.protocol import Answer, Consistency, Query, QueryRefused, Status, Stat
 from node.replica.finality import NoProof, Proof
 from node.requests.queries import Read
 
-if TYPE_CHECKING:
-    from consensus.bft.epochs.lineage import Lineage
-    from node.io.client.client import Client, Result
-    from node.io.monitoring.metrics import Metrics
+# Dataclasses and protocols evaluate the annotations of their fields, so those name these classes in quotes.
+lazy from consensus.bft.epochs.lineage import Lineage
+lazy from node.io.client.client import Client, NotDone, Overloaded, Result, Signing, open_client
+lazy from node.io.http.api import serve_http
+lazy from node.io.monitoring.metrics import Metrics
 
 MAX_CALLERS: Final = 16
 """Maximum number of callers whose clients run at once. Each client has a connection to every node, and a session."""
@@ -48,7 +49,7 @@ class _Writer:
     """The client of one caller."""
 
     caller: str
-    client: Client | None = None
+    client: "Client | None" = None  # noqa: UP037
     """None until `ready` is set."""
     ready: trio.Event = field(default_factory=trio.Event)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -74,8 +75,6 @@ class Writers:
     async def submit(self, command: bytes, deadline_s: float, caller: str) -> Result:
         """Submit a command in the caller's session and return its result. The command is applied at most once. `caller`:
         `client/NAME`, or "" for a caller without a certificate. Raises subclasses of ClientError."""
-        from node.io.client.client import NotDone
-
         began = trio.current_time()
         writer = self._writer_of(caller or self._anonymous)
         writer.in_use += 1
@@ -93,8 +92,6 @@ class Writers:
     def _writer_of(self, caller: str) -> _Writer:
         """Returns the caller's client, which is created if needed. If too many clients run, closes the one that has been idle
         for longest. Raises Overloaded if none is idle."""
-        from node.io.client.client import Overloaded
-
         writer = self._writers.pop(caller, None)
         if writer is None or writer.scope.cancel_called:
             if len(self._writers) >= MAX_CALLERS:
@@ -119,8 +116,6 @@ class Writers:
 
     async def _run_client(self, writer: _Writer) -> None:
         """Open the client and keep it open until `writer.scope` is cancelled or has expired."""
-        from node.io.client.client import Signing, open_client
-
         config = self._config
         signing = None
         if config.committee is not None:
@@ -146,11 +141,11 @@ class RunningNode(Protocol):
     """What the HTTP thread needs from `node.io.server.server.Node`, which documents these members."""
 
     config: NodeConfig
-    lineage: Lineage | None
+    lineage: "Lineage | None"  # noqa: UP037
     reactor: Reactor
     http_tls: Credentials | None
     writing_tls: Credentials | None
-    metrics: Metrics | None
+    metrics: "Metrics | None"  # noqa: UP037
     leaving: bool
     settled: Callable[[], None]
 
@@ -378,9 +373,6 @@ class HttpThread:
                 self._replica_loop.run_sync_soon(self._ended.set)
 
     async def _serve(self) -> None:
-        from node.io.http.api import serve_http
-        from node.io.monitoring.metrics import Metrics
-
         with trio.CancelScope() as scope:
             with self._lock:
                 self._stop = (trio.lowlevel.current_trio_token(), scope)

@@ -12,6 +12,10 @@ from node.io.security import keys
 from node.machine import Machine, MachineAbilities
 from node.replica.finality import NoProof, Proof, first_index, prove
 from node.state.signed_requests import RequestCheck, nonce_batch
+lazy from consensus.bft.core import BftCore
+lazy from consensus.bft.timing import Timing as BftTiming
+lazy from consensus.seat import Seat
+lazy from node.io.config.committees import lineage_of
 
 
 def make_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck | None]:
@@ -77,8 +81,6 @@ def keyring_of(config: NodeConfig) -> keys.MemberKeyring:
 
 
 def _seated_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck]:
-    from consensus.seat import Seat  # here, because a Raft node starts faster without the modules of a committee
-
     formats = MachineAbilities(machine).formats
     requests = RequestCheck(
         config.cluster, keys.verify, machine.check, config.limits.max_command_bytes, config.storage.hash, formats
@@ -92,12 +94,8 @@ def _seated_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tu
 
 
 def _bft(config: NodeConfig, requests: RequestCheck, rng: random.Random) -> Core:
-    from consensus.bft.core import BftCore
-    from consensus.bft.timing import Timing
-    from node.io.config.committees import lineage_of
-
     assert config.committee is not None
-    timing = Timing(
+    timing = BftTiming(
         **bft_times(config.timing),
         probation_from_start=int(config.committee.probation),
         snapshot_bytes=config.storage.snapshot_bytes,
@@ -125,8 +123,6 @@ def proof_of(core: Core, index: int) -> Proof:
     """Returns a finality proof of a log entry: signed evidence that it is committed and will never change. The proof is built
     from the blocks that a BFT core has in memory. Raises NoProof if the core is not a BFT core, if the entry is not committed
     yet, if its block was deleted after a checkpoint or with its epoch, or if `prove` raises it."""
-    from consensus.bft.core import BftCore
-
     if not isinstance(core, BftCore):
         raise NoProof("only the protocol bft makes finality proofs; with this one, ask several nodes and compare their answers")
     tree = core.tree

@@ -5,7 +5,7 @@ import contextlib
 import itertools
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import structlog
 import trio
@@ -23,9 +23,7 @@ from node.io.server.peers import PING_S, Peers
 from node.protocol import Goodbye, Hello, Status, StatusRequest
 from node.replica.replica import Replica
 from node.replica.status import OptionalFields
-
-if TYPE_CHECKING:
-    from node.io.server.committee_watch import CommitteeWatch
+lazy from node.io.server.committee_watch import CommitteeWatch
 
 BATTERY_S: Final = 0.1
 """Interval between checks whether the node runs on battery."""

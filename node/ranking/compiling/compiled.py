@@ -5,6 +5,7 @@ from annotationlib import Format, get_annotations
 from typing import TYPE_CHECKING
 
 from node.ranking.compiling.groups import Group, group_of
+lazy from node.ranking.compiling import compiler, linked
 lazy from node.ranking.compiling.object_code import Loop
 
 initialise: Loop
@@ -36,9 +37,6 @@ take_idlest: Loop
 
 def load(group: Group = Group.BASIC) -> None:
     """Make the loops of a group ready. The first time on a computer, this compiles them."""
-    # Imported here, because this loads LLVM.
-    from node.ranking.compiling import compiler, linked
-
     compiler.load(group=group)
     for name, loop in list(linked.LOOPS.items()):
         globals().setdefault(name, loop)

@@ -23,6 +23,8 @@ from node import cache
 from node.ranking.compiling import object_code, packaged, sources, workers
 from node.ranking.compiling.groups import Group, group_of
 from node.ranking.compiling.object_code import THIS_PROCESSOR, BrokenAssumption, Loop, ObjectFile
+lazy from node.ranking.arithmetic.expiry_loops import LOOPS
+lazy from node.ranking.compiling import public_numba
 
 type Say = Callable[[str], None]
 
@@ -97,13 +99,9 @@ def store(folder: Path) -> bool:
 
 def _load(say: Say, group: Group) -> dict[str, Loop]:
     if is_disabled():
-        from node.ranking.arithmetic.expiry_loops import LOOPS
-
         return {name: function for name, (_, function) in LOOPS.items()}
     if (files := _object_files(say, group)) is not None:
         return object_code.link(files, _KEEP_LOCK)
-    from node.ranking.compiling import public_numba
-
     return public_numba.load(_numba_cache(say), _KEEP_LOCK)
 
 
@@ -146,8 +144,6 @@ def _object_files_or_reason(group: Group) -> list[ObjectFile] | str:
 
 def _numba_cache(say: Say) -> dict[str, bytes]:
     """Return the files in which numba keeps the compiled loops."""
-    from node.ranking.compiling import public_numba
-
     name = f"{_cache_name()}.{public_numba.stamp()}"
     files: dict[str, bytes] = _cached(name, lambda: public_numba.make(_KEEP_LOCK), say, _SUBJECTS[Group.BASIC])
     return files

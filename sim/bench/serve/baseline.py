@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
+lazy import uvicorn
 
 from node.ranking import commands, queries
 from node.ranking.settings import ModelSettings
@@ -87,8 +88,6 @@ class Batches:
 
 def serve(rank: Rank, port: int, batches: Batches | None) -> None:
     """Answer every request as a rank request, until the process is killed."""
-    import uvicorn
-
     encode = json.JSONEncoder(separators=(",", ":")).encode
 
     async def app(scope: Any, receive: Callable[[], Awaitable[Any]], send: Callable[[Any], Awaitable[None]]) -> None:

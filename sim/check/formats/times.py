@@ -9,6 +9,7 @@ from typing import Any
 from node.admin.tables.source import UnreadableTable
 from sim.check.general import Op, Outcome, Verdict, check_history, verify
 from sim.check.general.operations import typed
+lazy from node.admin.tables import cells
 
 type Time = int | float
 
@@ -18,8 +19,6 @@ def to_times(written: Sequence[Any]) -> list[Time | None]:
     times = [_to_time(each) for each in written]
     dates = {place: each for place, each in enumerate(written) if times[place] is None and type(each) is str and len(each) < 100}
     if dates:
-        from node.admin.tables import cells  # slow to import, and seldom needed
-
         texts = list(dates.values())
         with contextlib.suppress(cells.BadCell, UnreadableTable):
             microseconds = cells.Times("", texts[:100], None, lambda: texts)

@@ -21,6 +21,9 @@ from sim.cli.bench.measurement import check_files, folder_option, from_option, j
 from sim.cli.bench.output import check_page, console, fail, read_result, say, show_environment, show_table
 from sim.cli.command_line import Finite
 from sim.local.folder.ports import NoPorts
+lazy from node.io.client.types import ClientError
+lazy from sim.bench.learn.measure import IN_FLIGHT, NODES, Plan, measure
+lazy from sim.bench.learn.workload import Site
 
 SECTION: Final = "ridethrough bench learn"
 """The name in the markers around the part of a page that the command writes."""
@@ -89,10 +92,6 @@ def _measure(
     users: int, items: int, batches: tuple[int, ...], seconds: float, repeat: int, folder: Path | None, as_json: bool
 ) -> dict[str, Any]:
     """Returns the result as it is printed in JSON. Exits with 1 if the measurement is not possible."""
-    from node.io.client.types import ClientError
-    from sim.bench.learn.measure import IN_FLIGHT, NODES, Plan, measure
-    from sim.bench.learn.workload import Site
-
     plan = Plan(site=Site(users, items), batches=list(dict.fromkeys(batches)), seconds=seconds, repeat=repeat, folder=folder)
     try:
         with workers.machine_reserved(workers.LOCK, say):

@@ -21,6 +21,9 @@ from sim.cli.bench.measurement import check_files, folder_option, from_option, j
 from sim.cli.bench.output import check_output, check_page, console, fail, read_result, say, show_environment, show_table
 from sim.cli.command_line import Finite
 from sim.local.folder.ports import NoPorts
+lazy from node.io.client.types import ClientError
+lazy from sim.bench.serve.baseline import PACKAGES
+lazy from sim.bench.serve.measure import Plan, measure
 
 SECTION: Final = "ridethrough bench serve"
 """The name in the markers around the part of a page that the command writes."""
@@ -102,10 +105,6 @@ def _measure(
     sizes: tuple[int, ...], rates: tuple[float, ...], seconds: float, repeat: int, folder: Path | None, as_json: bool
 ) -> dict[str, Any]:
     """Returns the result as it is printed in JSON. Exits with 1 if the measurement is not possible."""
-    from node.io.client.types import ClientError
-    from sim.bench.serve.baseline import PACKAGES
-    from sim.bench.serve.measure import Plan, measure
-
     try:
         with workers.machine_reserved(workers.LOCK, say):
             machine = describe_machine(folder)

@@ -13,6 +13,10 @@ from sim.bench.machine import describe_machine
 from sim.cli.bench.measurement import folder_option, json_option
 from sim.cli.bench.output import console, fail, say, show_environment, show_table
 from sim.cli.command_line import Finite
+lazy from node.admin.errors import ClusterError
+lazy from node.admin.model.importing import ImportStopped
+lazy from node.io.client.types import ClientError
+lazy from sim.bench.size import SMALL, measure
 
 _ROWS = click.IntRange(1000, 1 << 24)
 
@@ -29,11 +33,6 @@ def size(users: int, items: int, seconds: float, folder: Path | None, as_json: b
     With each model, three nodes import the same number of rows, publish the model and replace a follower, while a client sends
     100 writes a second. This takes about six minutes, 4 GB of memory and 10 GB of disk space. The exit code is 1 if a write
     failed."""
-    from node.admin.errors import ClusterError
-    from node.admin.model.importing import ImportStopped
-    from node.io.client.types import ClientError
-    from sim.bench.size import SMALL, measure
-
     try:
         with workers.machine_reserved(workers.LOCK, say):
             machine = describe_machine(folder)

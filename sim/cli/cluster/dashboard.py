@@ -31,6 +31,7 @@ from sim.local.folder import layout
 from sim.local.folder.layout import CLUSTER_FILE, running_drill
 from sim.local.folder.ports import HOST
 from sim.local.process import now_us
+lazy from sim.dashboard import server
 
 PORT: Final = 7300
 SNAPSHOT_S: Final = 1.5
@@ -82,8 +83,6 @@ def _play_back(run: Path) -> Feed:
 
 async def _serve(feed: Feed, source: Path | None, port: int | None) -> None:
     """Serve the page until cancelled. `source`: the folder of a cluster; None if `feed` contains a finished run."""
-    from sim.dashboard import server  # imports the nodes' HTTP server, which `top` does not need
-
     listeners = await server.listen(port, PORT)
     async with trio.open_nursery() as nursery:
         live = None

@@ -3,7 +3,7 @@
 import json
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import trio
@@ -15,9 +15,7 @@ from node.state.blocks import SIGNED_COMMANDS, decode_block
 from node.wording import counted
 from sim.cli.cluster.options import common, hint, say, wants_json, warn
 from sim.local import operate
-
-if TYPE_CHECKING:
-    from sim.check.audit.audit import AuditReport
+lazy from sim.check.audit.audit import AuditReport
 
 
 @click.command()

@@ -6,11 +6,16 @@ import sys
 from pathlib import Path
 
 import click
+lazy from rich.progress import Progress
 
 from node.io.terminal import echo
 from node.system import cores
 from sim.cli.drill.output import console, fail
 from sim.scenario import scenario as scenarios
+lazy from sim.incidents import confirm
+lazy from sim.incidents.overload import sweep
+lazy from sim.incidents.power import site as sites
+lazy from sim.incidents.power.placement import advice, search, study
 
 
 @click.command("map")
@@ -20,10 +25,6 @@ def map_(jobs: int | None, as_json: bool) -> None:
     """Show the loads at which a cluster does not recover by itself.
 
     The command simulates three nodes under various loads, and cuts the power of one of them for various times."""
-    from rich.progress import Progress
-
-    from sim.incidents.overload import sweep
-
     with Progress(console=console, transient=True) as progress:
         task = progress.add_task("simulating", total=None)
         points = sweep.sweep(jobs or cores(), lambda done, of: progress.update(task, completed=done, total=of))
@@ -54,12 +55,6 @@ def placement(site: Path, trials: bool, as_json: bool) -> None:
 
     The command prints which failures stop writes or rankings, which parts of the supply several power domains depend on, and a
     better placement of the nodes. The exit code is 1 if a single failure stops writes."""
-    from rich.progress import Progress
-
-    from sim.incidents import confirm
-    from sim.incidents.power import site as sites
-    from sim.incidents.power.placement import advice, search, study
-
     try:
         grid, nodes = sites.load(site)
     except scenarios.ScenarioError as error:

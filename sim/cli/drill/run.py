@@ -30,6 +30,7 @@ from sim.report.run_folder import read_verdict
 from sim.scenario import scenario as scenarios
 from sim.systems.system import SystemUnavailable
 from sim.workload.stream import DataError
+lazy from sim.cli.drill import incidents as command
 
 
 @click.command("list")
@@ -258,8 +259,6 @@ def incidents(names: tuple[str, ...], seed: int, world: str, jobs: int | None, o
 
 def replay(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out: Path | None, as_json: bool) -> NoReturn:
     """Run incidents and exit. See the command `incidents`."""
-    from sim.cli.drill import incidents as command
-
     try:
         if world == LOCAL:
             require_linux("--world local", scenarios.ScenarioError)

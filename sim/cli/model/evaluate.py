@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from dataclasses import asdict, replace
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import click
 
@@ -23,10 +23,10 @@ from sim.cli.cluster.options import runnable, say, show, without_cluster
 from sim.cli.model import floods
 from sim.cli.model.reading import read, reading_of, reading_options, step
 from sim.workload.stream import DataError
-
-if TYPE_CHECKING:
-    from sim.workload.advice import Candidate
-    from sim.workload.evaluation import Evaluation, Trial
+lazy from sim.report.evaluation_plot import draw
+lazy from sim.workload import advice
+lazy from sim.workload.advice import Candidate
+lazy from sim.workload.evaluation import FEW_USERS, Evaluation, Trial
 
 DEFAULT: Final = "default model"
 _PICTURES: Final = (".svg", ".pdf", ".png")
@@ -104,10 +104,6 @@ def evaluate(
 
     FILE is read as `import` reads it, and sorted by time if it has times. In the second half of the table, the model must
     predict rows before it learns them, by ranking all items that the user has not taken yet."""
-    # These import numba, which would delay --help.
-    from sim.report.evaluation_plot import draw
-    from sim.workload.evaluation import FEW_USERS, Trial
-
     if not no_plot and not os.access(plot if exists(plot) else plot.parent, os.W_OK):
         raise ClusterError(f"{plot} cannot be written; give another --plot, or --no-plot")
     reading = replace(reading_of(options), for_prediction=True, negative=True)
@@ -200,8 +196,6 @@ def _sentence(verdict: str, model: str, baseline: str) -> str:
 
 def _advise(trial: Trial, result: Evaluation, compared: dict[str, ModelSettings]) -> dict[str, Any]:
     """If a baseline is ahead, try other settings and say which to take. Returns the keys `tried` and `advice` of the result."""
-    from sim.workload import advice
-
     if not advice.is_needed(result):
         return {"tried": [], "advice": None}
     say("\nBecause a baseline is ahead, the model is now tried with settings that have helped on other data.")

@@ -46,6 +46,7 @@ from sim.cli.cluster.options import common, say, wants_json
 from sim.cli.model import expiry, floods
 from sim.cli.model.reading import given_options, read, reading_of, reading_options, rereadable
 from sim.local import access
+lazy from node.admin.model.exporting import Exporter, NoVersion
 
 SHOWN_ROWS: Final = 10
 _TICK_S: Final = 0.05
@@ -359,8 +360,6 @@ async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:
 @common
 def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, folder: Path) -> dict[str, Any]:
     """Write the model's users and items, with their factors, to files in DIR."""
-    from node.admin.model.exporting import Exporter, NoVersion  # imports numpy, which the other commands do not need
-
     cluster = requests.require_model(access.load(folder))
 
     async def write() -> dict[str, Any]:

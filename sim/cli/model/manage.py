@@ -23,6 +23,11 @@ from sim.cli.cluster.options import common, say, show
 from sim.cli.model.rank import ID
 from sim.cli.tables import Grid
 from sim.local import access
+lazy from node.admin.model import factors
+lazy from node.admin.model.importing import NoRoom, check_room
+lazy from node.admin.tables.source import UnreadableTable
+lazy from sim.cli.model import expiry
+lazy from sim.cli.model.reading import step
 
 
 def _with_feed[T](folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
@@ -161,13 +166,6 @@ def load(source: Path | None, users: Path | None, items: Path | None, folder: Pa
     in Parquet or CSV that you have trained elsewhere.
 
     Unknown users and items are created. If the command is interrupted, run it again."""
-    # These take long to import, and the other commands do not need them.
-    from node.admin.model import factors
-    from node.admin.model.importing import NoRoom, check_room
-    from node.admin.tables.source import UnreadableTable
-    from sim.cli.model import expiry
-    from sim.cli.model.reading import step
-
     named = {table: path for table, path in ((factors.USERS, users), (factors.ITEMS, items)) if path is not None}
     if (source is None) == (not named):
         raise ClusterError("give a folder that `export` has written, or else files with --users and --items")

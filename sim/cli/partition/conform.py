@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+lazy import pytest
 
 from node.io.config import plugins
 from node.io.terminal import echo
@@ -77,8 +78,6 @@ class _Outcomes:
 
 def _run(specs: dict[str, str], arguments: tuple[str, ...], outcomes: _Outcomes) -> int:
     """Run the suites, without the configuration and the plugins that pytest would find around them. Returns the exit code."""
-    import pytest
-
     os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     folder = Path(conformance.__file__).parent
     code = pytest.main(

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -39,6 +39,9 @@ from sim.report.divergence import lines as divergence_lines
 from sim.virtual import plan as plans
 from sim.virtual.plan import MAX_SEED, Plan
 from sim.virtual.records.result import RunResult
+
+# Its classes inherit from the simulator's, which other commands may use compiled. An interpreted class cannot inherit from those.
+lazy from sim.explore.debug.session import Answer, Session
 
 
 @contextlib.contextmanager
@@ -263,8 +266,6 @@ def _neighbour_lines(near: Neighbour) -> list[str]:
 
 # ----------------------------------------------------------------------------------------------------------------- the debugger
 
-if TYPE_CHECKING:
-    from sim.explore.debug.session import Answer, Session
 
 PROMPT: Final = "(debug) "
 REPEATED: Final = ("step", "next")
@@ -290,10 +291,6 @@ def debug(what: str, commands: tuple[str, ...], as_json: bool, **asked: Any) -> 
     ends the debugger with exit code 2, unless you typed it at a terminal.
 
     Example: debug 17 --command "until leader; show; back 3; messages" """
-    # Imported only here, because its classes inherit from the simulator's. Other commands may use a compiled simulator, and an
-    # interpreted class cannot inherit from a compiled one.
-    from sim.explore.debug.session import Session
-
     request = shared.request(**asked)
     # Other commands handle SIGTERM like Ctrl-C. Here, Ctrl-C only returns to the prompt, but SIGTERM must end the process.
     signal.signal(signal.SIGTERM, signal.SIG_DFL)

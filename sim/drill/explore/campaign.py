@@ -23,6 +23,7 @@ from sim.linux import require_linux
 from sim.scenario.scenario import ScenarioError
 from sim.scenario.writing import to_toml
 from sim.systems import lookup
+lazy from sim.drill.real_worlds import in_isolation
 
 MAX_SEEDS: Final = 2_000
 """About a day of real runs."""
@@ -63,8 +64,6 @@ class Campaign:
             self._scenarios = draw_scenarios(name, options, chosen, seeds)
         else:
             require_linux("testing another program")
-            from sim.drill.real_worlds import in_isolation
-
             self._scenarios = in_isolation(lambda _: draw_scenarios(name, options, chosen, seeds))
             system = lookup.named(options.system)[1]
             replicas = [f"n{number}" for number in range(1, system.nodes + 1)] if system.nodes > 1 else []

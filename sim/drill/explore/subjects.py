@@ -18,6 +18,7 @@ from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import Scenario, ScenarioError
 from sim.scenario.tables import tolerates_byzantine
 from sim.scenario.writing import values_of
+lazy from sim.drill.real_worlds import subject_of
 
 _OF_OWN_SCHEDULE: Final = (
     "name", "title", "hypothesis", "steady", "stop", "seconds", "cuts", "faults", "compare_with_reference", "evaluate_last",
@@ -54,8 +55,6 @@ def draw_scenarios(name: str | None, options: DrillOptions, kinds: Sequence[str]
     where = Path(name or "explore")
     subject: Subject | None = None
     if options.system is not None:
-        from sim.drill.real_worlds import subject_of
-
         # The machine is asked whether it can let a disk hang only if a scenario does that.
         hanging = {"faults": [{"at_s": 1, "for_s": 1, "kind": "hang", "node": "any"}]}
         subject = subject_of(options.system, scenarios.from_values(hanging, where), str(where.with_suffix(".toml")), False)

@@ -14,6 +14,7 @@ from node.kv import machine as kv
 from node.methods.calls import Call
 from node.state import blocks
 from sim.report.facts import clean
+lazy from node.ranking.commands import Kind
 
 VALUE_CHARS: Final = 24
 ENTRY_CHARS: Final = 100
@@ -94,8 +95,6 @@ def _of_store(command: bytes) -> str:
 
 
 def _of_model(command: bytes) -> str:
-    from node.ranking.commands import Kind  # the package of the model is slow to import, and only its users have it loaded
-
     number, *fields = msgpack.unpackb(command)
     kind = Kind(number)
     if kind in (Kind.OBSERVE, Kind.OBSERVE_SIGNED):

@@ -22,7 +22,7 @@ from dataclasses import asdict, dataclass, field
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, Any, Final
 from zlib import crc32
 
 from node import system
@@ -41,12 +41,25 @@ from sim.selfcheck.mutants.catalogue import (
 )
 from sim.selfcheck.mutants.import_hook import activate
 from sim.selfcheck.mutants.reach import has_run
-
-if TYPE_CHECKING:
-    from sim.explore.lockstep.campaign import FuzzTask, TwinsTask
-    from sim.faults.fault import Fault
-    from sim.virtual.plan import Plan
-    from sim.virtual.world import World
+lazy from consensus.wire import encode
+lazy from sim.explore.exhaust.scopes import SCOPES
+lazy from sim.explore.exhaust.search import Search
+lazy from sim.explore.guided import starters
+lazy from sim.explore.guided.corpus import load
+lazy from sim.explore.guided.search import Guide
+lazy from sim.explore.lockstep import byzzfuzz, twins
+lazy from sim.explore.lockstep.campaign import FuzzTask, TwinsTask, player_of
+lazy from sim.explore.lockstep.lockstep import CRASH, TERMINATION
+lazy from sim.explore.machines import preload
+lazy from sim.explore.request import Request
+lazy from sim.explore.swarm import Options, draw, usual_nodes
+lazy from sim.explore.walks.search import walk_seed
+lazy from sim.faults.fault import Fault
+lazy from sim.virtual import plan as plans
+lazy from sim.virtual import subjects
+lazy from sim.virtual.determinism.streams import Streams
+lazy from sim.virtual.plan import Plan
+lazy from sim.virtual.world import World, observed
 
 RANDOM: Final = "random"
 GUIDED: Final = "guided"
@@ -197,8 +210,6 @@ def _carry_out(order: Order) -> Iterator[Row]:
             if hung >= MAX_HANGS or (order.stop and caught >= order.stop):
                 return
     if order.scope_s and not caught:
-        from sim.explore.exhaust.scopes import SCOPES
-
         for name, scope in SCOPES.items():
             if scope.protocol.name == order.protocol:
                 yield {"focus": "", **_timed(name, 2 * order.scope_s, partial(_search, name, order.scope_s))}
@@ -207,16 +218,12 @@ def _carry_out(order: Order) -> Iterator[Row]:
 def _preload(focus: dict[str, Any]) -> None:
     """Load the ranking model if the focus needs it. A mutant of its loops compiles them, which takes longer than a seed may."""
     if "machine" in focus:
-        from sim.explore.machines import preload
-
         preload(machine_of(focus))
 
 
 def _import_instrument(protocol: str, focus: dict[str, Any]) -> None:
     """Import the code that runs the seeds of this focus."""
     if instrument_of(focus) == EXPLORE:
-        from sim.virtual import subjects
-
         import_module("sim.explore.request")
         subjects.protocol(protocol)
     else:
@@ -259,9 +266,6 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
     With `project_client`, the plan is drawn as for the option `--project-client`. If the only kind is `slowdown`, it is a slow
     world (`sim.explore.slow_seeds`).
     """
-    from sim.explore.request import Request
-    from sim.explore.swarm import Options, draw
-
     options = Options(
         protocol=protocol,
         machine=machine_of(focus),
@@ -295,9 +299,6 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
 
 
 def _schedule(templates: list[dict[str, Any]], plan: Plan) -> tuple[Fault, ...]:
-    from sim.faults.fault import Fault
-    from sim.virtual.determinism.streams import Streams
-
     rng = Streams(plan.seed).fresh("focus")
     faults: list[Fault] = []
     for template in templates:
@@ -318,8 +319,6 @@ def _tuples(values: dict[str, Any]) -> dict[str, Any]:
 
 
 def _simulate(protocol: str, focus: dict[str, Any], seed: int) -> Row:
-    from sim.virtual.world import observed
-
     world = observed(plan_of(focus, seed, protocol), on_crash="go_on")
     sent = _hash_messages(world)
     result = world.run()
@@ -333,8 +332,6 @@ def _simulate(protocol: str, focus: dict[str, Any], seed: int) -> Row:
 def _hash_messages(world: World) -> list[int]:
     """Returns a list whose only item will be a checksum of the content of all messages that the nodes send.
     `RunResult.trace_hash` only covers when they arrive."""
-    from consensus.wire import encode
-
     total = [0]
 
     def watched(send: Callable[[Any], None]) -> Callable[[Any], None]:
@@ -357,9 +354,6 @@ def _hash_messages(world: World) -> list[int]:
 def _task(focus: dict[str, Any]) -> TwinsTask | FuzzTask:
     """The table `shape` of the focus has the fields of its tool's class `Shape`. For Twins, a seed is a position in the shuffled
     list of scenarios, so no scenario repeats. For ByzzFuzz, it is the tool's own seed."""
-    from sim.explore.lockstep import byzzfuzz, twins
-    from sim.explore.lockstep.campaign import FuzzTask, TwinsTask
-
     shape = focus.get("shape", {})
     try:
         if instrument_of(focus) == TWINS:
@@ -371,9 +365,6 @@ def _task(focus: dict[str, Any]) -> TwinsTask | FuzzTask:
 
 def run_lockstep(focus: dict[str, Any], seed: int) -> Row:
     """Run a seed of a focus whose `instrument` is `twins` or `byzzfuzz`."""
-    from sim.explore.lockstep.campaign import player_of
-    from sim.explore.lockstep.lockstep import CRASH, TERMINATION
-
     task = _task(focus)
     played = player_of(task).play(task.number(seed))
     outcome = {"": "ok", CRASH: "crash", TERMINATION: "liveness"}.get(played.oracle, "violation")
@@ -406,9 +397,6 @@ def lockstep_words(focus: dict[str, Any], seed: int) -> list[str]:
 
 def _search(name: str, seconds: float) -> Row:
     """Search a scope of `sim.explore.exhaust` for at most this time."""
-    from sim.explore.exhaust.scopes import SCOPES
-    from sim.explore.exhaust.search import Search
-
     found = Search(SCOPES[name]).run(seconds)
     outcome, oracle = ("violation", f"exhaust {name}") if found.violation else ("ok", "")
     row = _row(outcome, oracle, found.violation)
@@ -423,15 +411,6 @@ def _explorations(order: Order) -> Iterator[Row]:
 
     Yields a row for each: `cpu_s`, its CPU time in seconds; `runs`, the number of its runs; `oracle`, the check that caught the
     mutant, empty if the time was up before; `plan`, the plan of that run as JSON text."""
-    from sim.explore.guided import starters
-    from sim.explore.guided.corpus import load
-    from sim.explore.guided.search import Guide
-    from sim.explore.request import Request
-    from sim.explore.swarm import Options, usual_nodes
-    from sim.explore.walks.search import walk_seed
-    from sim.virtual import plan as plans
-    from sim.virtual.world import observed
-
     guided = order.search == GUIDED
     # These searches ignore the mutant's focus, except for its machine.
     focus = focus_of(order.protocol, pick(order.mutants)[0].focus if order.mutants else "")

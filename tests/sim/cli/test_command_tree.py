@@ -2,7 +2,6 @@
 
 import json
 import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -160,32 +159,3 @@ def test_a_hint_names_a_command_of_the_model_with_its_tool(monkeypatch: pytest.M
     for written in ("`configure`", "`ridethrough model configure`"):
         hint = invocation.runnable(written, ("up",), ("--folder", "x"), model_commands=("configure",))
         assert hint.endswith(f"{begins} model configure --folder x`")
-
-
-IMPORTS: Final = """
-import contextlib, sys
-from sim.cli.launch import main, ridethrough
-
-for group in sys.argv[1:]:
-    sys.argv = ["ridethrough", *group.split(), "--help"]
-    with contextlib.suppress(SystemExit):
-        main()
-heavy = {"numba", "numpy", "trio", "llvmlite", "sim.virtual.world"}
-print(sorted(heavy & set(sys.modules)), file=sys.stderr)
-
-def load_all(group):
-    for name in group.list_commands(None):
-        command = group.get_command(None, name)
-        if hasattr(command, "sections"):
-            load_all(command)
-
-load_all(ridethrough)
-print(sorted({"numba", "llvmlite"} & set(sys.modules)), file=sys.stderr)
-"""
-
-
-@pytest.mark.process
-def test_the_help_of_a_group_imports_nothing_slow_and_no_help_compiles_the_model() -> None:
-    done = subprocess.run([sys.executable, "-c", IMPORTS, *GROUPS], cwd=ROOT, capture_output=True, text=True, timeout=120)
-    assert done.stderr == "[]\n[]\n"
-    assert done.stdout.count("Usage: ") == len(GROUPS)

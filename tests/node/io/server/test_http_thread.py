@@ -21,7 +21,7 @@ from node.disk import DiskError, Op
 from node.io.client.client import NotDone, OutcomeUnknown, open_client
 from node.io.monitoring import metrics
 from node.io.security import certificates
-from node.io.server import server
+from node.io.server import http_thread, server
 from node.io.server.http_thread import Caller
 from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node
@@ -135,7 +135,7 @@ async def test_metrics_include_connections_that_were_opened_before_the_http_serv
         return made_early(*args)
 
     made_early = metrics.Metrics
-    monkeypatch.setattr(metrics, "Metrics", make_late)
+    monkeypatch.setattr(http_thread, "Metrics", make_late)
     made = RealCluster(tmp_path / "c", 2)
     async with (
         running(made, "n1") as node,
@@ -218,12 +218,11 @@ async def test_a_node_that_shuts_down_finishes_the_http_writes_in_progress(tmp_p
 async def test_a_failure_of_the_http_server_stops_the_node_with_the_reason(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    import node.io.http.api
 
     async def fail(*_: Any, **__: Any) -> None:
         raise RuntimeError("no web today")
 
-    monkeypatch.setattr(node.io.http.api, "serve_http", fail)
+    monkeypatch.setattr(http_thread, "serve_http", fail)
     made = RealCluster(tmp_path / "c", 1)
     failure = await failing(Node(made.load("n1")).run)
     assert str(failure) == "the HTTP server failed: no web today"

@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
-import node.io.client.client
 from node.io.client.client import NotDone, Overloaded
+from node.io.server import http_thread
 from node.io.server.http_thread import IDLE_S, MAX_CALLERS, Writers
 
 
@@ -58,7 +58,7 @@ class Clients:
 @pytest.fixture
 def clients(monkeypatch: pytest.MonkeyPatch) -> Clients:
     made = Clients()
-    monkeypatch.setattr(node.io.client.client, "open_client", made.open_client)
+    monkeypatch.setattr(http_thread, "open_client", made.open_client)
     return made
 
 
@@ -124,6 +124,6 @@ async def test_a_write_is_not_submitted_if_no_client_is_ready_before_its_deadlin
         await trio.sleep(5)
         yield None
 
-    monkeypatch.setattr(node.io.client.client, "open_client", slow)
+    monkeypatch.setattr(http_thread, "open_client", slow)
     with pytest.raises(NotDone):
         await writers.submit(b"x", 0.5, "client/a")
