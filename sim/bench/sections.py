@@ -64,7 +64,7 @@ class Conditions:
     def _sentences(self, subject: str) -> str:
         machine = self.machine
         software = f"Python {machine['python']}"
-        if "ridethrough" in machine:  # the results of earlier releases lack it
+        if "ridethrough" in machine:  # a stored result may lack it
             software = f"release {machine['ridethrough']} and {software}"
         runs = "once" if self.repetitions == 1 else f"{self.repetitions} times"
         if self.length:
