@@ -57,5 +57,6 @@ for module, pattern in GONE.items():
         delattr(module, name)
 vars(tempfile)["_O_TMPFILE_WORKS"] = False  # it has looked already
 vars(shutil)["_copyxattr"] = lambda *_, **__: None  # likewise
+vars(os)["process_cpu_count"] = os.cpu_count  # as Python defines it without `sched_getaffinity`
 sys.addaudithook(_refuse)
 vars(sys)["platform"] = "other"

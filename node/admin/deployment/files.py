@@ -550,7 +550,7 @@ def copy_program(target: Path) -> None:
         shutil.copytree(COMPILED_FOLDER, target / COMPILED_FOLDER.relative_to(project), ignore=shutil.ignore_patterns("sim"))
     # A user's protocol or machine imports its names from there.
     (target / "ridethrough").mkdir()
-    for name in ("__init__.py", "_packages.py", "kv.py", "ranking.py"):
+    for name in ("__init__.py", "_consensus.py", "_node.py", "_packages.py", "kv.py", "ranking.py"):
         shutil.copy(project / "ridethrough" / name, target / "ridethrough")
     # With the version, each release installs its packages anew, and so gets their fixes.
     lines = [f"# for Ridethrough {VERSION}", *PACKAGES]

@@ -1,5 +1,6 @@
 """Tests of `scripts/cluster.py deploy`: the files that it makes, and nodes that run with nothing else."""
 
+import ast
 import contextlib
 import json
 import os
@@ -173,18 +174,19 @@ def test_the_program_names_all_packages_that_it_imports(on_hosts: Path) -> None:
     assert set(required) <= set(PROJECT["dependencies"])
     named = {line.partition(">=")[0].replace("-", "_") for line in required}
     imported: set[str] = set()
-    # The front door names `sim` only for type checkers.
-    for path in set(program.rglob("*.py")) - {program / "ridethrough" / "__init__.py"}:
-        imported.update(
-            re.findall(r"^\s*(?:import|from) (\w+)(?:\.[\w.]+)?(?: import .*| as \w+)?$", path.read_text("utf-8"), re.M)
-        )
+    for path in program.rglob("*.py"):
+        for statement in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(statement, ast.Import):
+                imported.update(alias.name.partition(".")[0] for alias in statement.names)
+            elif isinstance(statement, ast.ImportFrom):
+                imported.add(statement.module.partition(".")[0])
     foreign = imported - sys.stdlib_module_names - {"consensus", "node", "ridethrough"}
     assert {"pynacl" if name == "nacl" else name for name in foreign} == named
 
 
 @pytest.mark.process
 def test_the_program_alone_knows_its_version_and_has_the_names_that_a_plugin_imports(on_hosts: Path) -> None:
-    script = "from ridethrough import Core, Machine, __version__; print(__version__)"
+    script = "from ridethrough import Core, Machine, StateMachine, kv, __version__; print(__version__)"
     # -S: without site-packages, and so without this project's installation. Its libraries are added again.
     libraries = Path(msgpack.__file__).parents[1]
     line = [sys.executable, "-S", "-B", "-E", "-c", f"import sys; sys.path.append({str(libraries)!r}); {script}"]

@@ -9,7 +9,8 @@ from cluster_cli import Cli
 
 from node.admin.model import requests
 from node.admin.model.importing import model_stats
-from sim.local import LocalCluster, access
+from sim.local import access
+from sim.script import LocalCluster
 
 pytestmark = pytest.mark.process
 
