@@ -66,7 +66,7 @@ of a tuple, nor use a slice object stored in a variable: mypyc preserves neither
 classes weakly. If an attribute was just compared with None and a method may have changed it since, compare it again in another
 method: mypyc relies on the first comparison. In a node, nested functions must not refer to each other, because mypyc makes a
 reference cycle of them. mypyc refuses unpacking in comprehensions, and makes a lazy import eager, so these modules import inside
-functions instead."""
+functions instead. In a coroutine, an `except` of a compiled class needs a variable of its own."""
 
 WATCHED: Final = ("consensus", "node", "sim/check", "sim/faults", "sim/native", "sim/virtual")
 """Folders whose modules, at any depth, determine the key. Modules that are not compiled count, too: the compiler copies constants

@@ -245,8 +245,8 @@ class Link:
                 try:
                     await self._read(channel, frames)
                     channel.end_reason = channel.end_reason or frames.ended or ""
-                except _NodeTooOld as error:
-                    channel.end_reason, channel.is_barred = str(error), True
+                except _NodeTooOld as too_old:
+                    channel.end_reason, channel.is_barred = str(too_old), True
                 except (FrameError, ProtocolViolation) as error:
                     channel.end_reason = f"sent an invalid message: {error}"
                     valid = False
