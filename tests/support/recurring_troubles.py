@@ -94,14 +94,9 @@ class Service:
 
     troubled_s: list[float]
     after_cut_s: list[float]
-    in_time_s: float
+    percent_in_time: float
     elections: int
     """New terms of a Raft cluster before the last cut."""
-
-    @property
-    def percent_in_time(self):
-        times_s = self.troubled_s + self.after_cut_s
-        return 100 * sum(seconds <= self.in_time_s for seconds in times_s) / len(times_s)
 
 
 class Writer:
@@ -185,10 +180,15 @@ def measure(shape, trouble, seed, *, timeout_ms=None, kind=VirtualCluster):
 
         elections = highest_term(cluster) - first_term
         troubled_s = {number: seconds for number, seconds in enumerate(writer.times_s) if seconds < math.inf}
+        begun_before_cut = len(writer.times_s)
         cluster.cut(cluster.domain_of(leader_of(cluster, shape, rng)), at_once=True)
         writer.write_for(AFTER_CUT_S)
         writer.wait()
 
-    in_time_s = protocol.in_time_s + trouble.unavoidable_s(protocol)
+    # After the cut, the trouble is over and excuses nothing. Otherwise a long time-out would have its slow failover for free.
+    troubled_limit_s = protocol.in_time_s + trouble.unavoidable_s(protocol)
+    in_time = [seconds <= troubled_limit_s for seconds in writer.times_s[:begun_before_cut]]
+    in_time += [seconds <= protocol.in_time_s for seconds in writer.times_s[begun_before_cut:]]
+
     after_cut_s = [seconds for number, seconds in enumerate(writer.times_s) if number not in troubled_s]
-    return Service(list(troubled_s.values()), after_cut_s, in_time_s, elections)
+    return Service(list(troubled_s.values()), after_cut_s, 100 * sum(in_time) / len(in_time), elections)
