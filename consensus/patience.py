@@ -42,8 +42,8 @@ class Patience:
     def measured(self, duration: int, now: int, *, is_exact: bool = True) -> None:
         """Note that probes show a time-out of this length to be needed at present. The next probe soon corrects a wrong value,
         so the time-out follows at once, and what it remembers can at most double it. Without `is_exact`, the need may be
-        greater, so the time-out only fades."""
-        longest_remembered = 2 * max(duration, self.configured) if is_exact else self._longest
+        greater, so the time-out only fades. It does not return to a peak that an exact measurement has shown to be over."""
+        longest_remembered = 2 * max(duration, self.configured) if is_exact else self.timeout
         self._follow(duration, longest_remembered, now)
 
     def relax(self, now: int) -> None:

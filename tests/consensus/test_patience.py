@@ -93,3 +93,13 @@ def test_even_the_longest_need_is_forgotten_within_eight_seconds_whether_or_not_
 
     assert watched.timeout == 100 * MS
     assert idle.timeout == 100 * MS
+
+
+def test_a_trouble_that_is_over_does_not_return_when_the_probes_go_unanswered():
+    patience = Patience(100 * MS, 20 * SECOND)
+    patience.measured(10 * SECOND, 0)
+    patience.measured(1 * MS, 100 * MS)
+
+    patience.measured(1 * MS, 200 * MS, is_exact=False)
+
+    assert patience.timeout == 200 * MS

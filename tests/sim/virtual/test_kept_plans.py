@@ -47,6 +47,7 @@ GUARDED = {
     "a-successor-that-no-survey-has-asked": (
         "Surveys are counted for each node, so a leader asks no successor that it has not surveyed."
     ),
+    "a-time-out-returns-when-links-are-cut": "A node that loses its peers does not go back to the time-out of a past trouble.",
     "a-wrong-leaders-snapshot-in-a-report": (
         "The simulator knows that a snapshot is wrong before a node reports the state from it."
     ),
