@@ -22,6 +22,8 @@ _LIBRARY_FOLDER: Final = re.compile(r"[/\\](site|dist)-packages[/\\]")
 
 _failed: set[LazyImportType] = set()
 """The lazy imports that raised ImportError. Such a module may be optional, or meant for another system."""
+_checked: dict[int, object] = {}
+"""The plugins that use none of them, by their `id`. A campaign loads a plugin for each seed, and reading its code is slow."""
 
 
 def import_whole(name: str) -> ModuleType:
@@ -62,11 +64,12 @@ def _resolve_in(module: ModuleType) -> None:
 
 def require_used_by(plugin: object) -> None:
     """Raises ImportError if the code of a class or function uses a name whose lazy import fails."""
-    if not _failed:
+    if not _failed or id(plugin) in _checked:
         return
     for found in objects_used_by(plugin):
         if type(found) is LazyImportType and found in _failed:
             found.resolve()
+    _checked[id(plugin)] = plugin
 
 
 def _is_users(name: str, module: ModuleType, package: str) -> bool:
