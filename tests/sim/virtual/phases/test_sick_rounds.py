@@ -34,7 +34,7 @@ def test_a_round_is_judged_and_passes(name):
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", [1799080015265, 1799080015759])
 def test_jitter_on_the_links_of_the_others_does_not_clear_a_node_whose_sickness_pauses(seed):
-    result = observed(replace(draw(seed), sick_rounds=("on and off",))).run()
+    result = observed(draw(seed)).run()
 
     assert (result.outcome, result.text) == (OK, "")
     assert result.notes[f"{JUDGED}: on and off"] == 1
