@@ -105,7 +105,7 @@ def test_a_missing_module_matters_only_to_a_plugin_that_uses_it(write: Write) ->
     write(own_plugin="lazy from own_missing import plot\nclass Plain: ...\nclass Plotting:\n    def show(self): plot()")
 
     plugins.load("own_plugin:Plain", "protocol")
-    for name in ("Plotting", "plot"):
+    for name in ("Plotting", "plot", "Plotting"):  # a plugin that was refused must not be remembered as checked
         with pytest.raises(PluginError, match=r"lazy import.*own_missing"):
             plugins.load(f"own_plugin:{name}", "protocol")
 
