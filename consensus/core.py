@@ -245,6 +245,9 @@ class CoreView:
     response_time: int = 0
     """How long the quickest quorum takes at least to store a message and answer it, by the very latest measurements. It can be 0
     in a quick cluster."""
+    checkpoint_obstacle: str = ""
+    """In a core with `CheckpointsOnRequest`: why no checkpoint can be requested at present, as a short phrase for the operator.
+    Empty if one can."""
 
 
 class Out:
@@ -524,6 +527,20 @@ class SnapshotsAtCheckpoints(Protocol):
     """If True, snapshots are taken only at entries of kind CHECKPOINT, which the core must put into the log."""
 
 
+class CheckpointsOnRequest(Protocol):
+    """With this, a core with `SnapshotsAtCheckpoints` puts a checkpoint into the log when the replicas need a snapshot, for
+    example to erase what was forgotten. Otherwise they wait for its next regular one."""
+
+    ridethrough_checkpoint_requests: bool
+    """True. It announces the method below, whose name an existing core may use for something else."""
+
+    def request_checkpoint(self, index: int, now: int, out: Out, /) -> None:
+        """The replica has applied the entry at `index`, and wants a later CHECKPOINT entry to be committed soon, also if nobody
+        writes. Every honest replica calls this at about the same time, and all these calls lead to one checkpoint. A call may be
+        repeated, and does nothing if that checkpoint exists. The core does not remember it across a restart or a change of the
+        epoch. See also `CoreView.checkpoint_obstacle`."""
+
+
 def offering(part: object, member: str) -> Any:
     """Return `part` if it has this optional member, else None. `isinstance` with a runtime protocol is no substitute: it
     misses the members that a wrapper passes on with `__getattr__`."""
@@ -550,6 +567,7 @@ class CoreAbilities:
         self.attendance: TakesAttendance | None = offering(core, "absent_members")
         self.slowness: FindsSlowMembers | None = offering(core, "slow_members")
         self.long_messages: HearsLongMessages | None = offering(core, "ridethrough_receiving")
+        self.checkpoint_requests: CheckpointsOnRequest | None = offering(core, "ridethrough_checkpoint_requests")
         checkpoints: SnapshotsAtCheckpoints | None = offering(core, "snapshots_at_marks")
         self.snapshots_at_checkpoints = checkpoints is not None and bool(checkpoints.snapshots_at_marks)
         """Whether snapshots are taken only at entries of kind CHECKPOINT."""
