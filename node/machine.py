@@ -156,6 +156,14 @@ class HasFormats(Protocol):
         """Return whether the state is still that of a new cluster, to which this well-formed first command is applied."""
 
 
+class HasErasingCommands(Protocol):
+    """Optional addition to `Machine`, for a machine with commands that remove personal data."""
+
+    def erases(self, commands: Sequence[bytes]) -> bool:
+        """Return whether one of these commands removes data that must also leave the log and the older snapshots
+        (`node.replica.erasure`). Must not change the state, nor raise an error for a malformed command."""
+
+
 class WatchesSurges(Protocol):
     """Optional addition to `Machine`, for a machine that learns from its commands, and so can be misled by a flood of them."""
 
@@ -207,6 +215,7 @@ class MachineAbilities:
         self.costly_queries: HasCostlyQueries | None = offering(machine, "queries_a_turn")
         self.shared_queries: SharesQueries | None = offering(machine, "query_together")
         self.formats: HasFormats | None = offering(machine, "format_of")
+        self.erasing_commands: HasErasingCommands | None = offering(machine, "erases")
         self.surges: WatchesSurges | None = offering(machine, "surge_percent")
         self.fading: FadesVotes | None = offering(machine, "faded_votes")
         self.usage: ReportsUsage | None = offering(machine, "usage_of_limits")

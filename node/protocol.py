@@ -190,6 +190,15 @@ class TrialWanted:
     term: int
 
 
+@register(54, since=11)
+@dataclass(slots=True)
+class ErasureDue:
+    """The entry at `index` has removed data that must also leave the disks, and the sender knows of no later one that has. Nodes
+    repeat this for ever (`node.replica.erasure`)."""
+
+    index: int
+
+
 @register(46)
 @dataclass(slots=True)
 class ChunkRequest:

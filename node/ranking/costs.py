@@ -49,6 +49,16 @@ def are_imports(commands: Sequence[bytes]) -> bool:
     return all(command[:2] in _IMPORTS for command in commands)
 
 
+def forget_anybody(commands: Sequence[bytes]) -> bool:
+    """Return whether one of these commands is a FORGET."""
+    for command in commands:
+        if command[:2] not in _ORDINARY:
+            with suppress(Exception):  # as in `extra_bytes`
+                if _decode(command)[0] == Kind.FORGET:
+                    return True
+    return False
+
+
 def extra_bytes(commands: Sequence[bytes], state: State, block_bytes: int) -> int:
     """Return the work of `commands` beyond their length. No command counts for more than `block_bytes`, which gives it an entry
     of its own."""

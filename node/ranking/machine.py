@@ -208,6 +208,10 @@ class RankingMachine:
         """Return whether these commands are part of an import (`node.machine.HasBulkCommands`)."""
         return costs.are_imports(commands)
 
+    def erases(self, commands: Sequence[bytes]) -> bool:
+        """Return whether one of these commands forgets users (`node.machine.HasErasingCommands`). Model 1 cannot."""
+        return self._state.model > 1 and costs.forget_anybody(commands)
+
     def keeps_too_much(self) -> bool:
         """Return whether the undo logs have outgrown their share of the memory (`node.machine.KeepsOldCopies`)."""
         kept = sum(table.kept_bytes() for table in self._state.tables.values())

@@ -9,17 +9,19 @@ the messages, performs the disk jobs, and reports each finished job. Everything 
 and synced together. This gives group commit without a timer.
 
 The protocol core (`consensus.core.Core`) decides what to send, write and commit. `Replica` drives it, and carries out its
-output. Of the other parts, `committees` and `dry_runs` call the methods with which a committee changes, and `backups` reads the
-blocks and certificates of `BftCore`. The rest know nothing of the core:
+output. Of the other parts, `committees` and `dry_runs` call the methods with which a committee changes, `erasure` asks for
+checkpoints, and `backups` reads the blocks and certificates of `BftCore`. The rest know nothing of the core:
 
 node.storage.durability_gate   journal writes and the ordering rules
 node.storage.compaction        snapshots on the disk, and their transfer
 node.storage.space             a full disk
+node.storage.archive           replaced segments that are kept for checks
 backlog                        committed entries that are not applied yet
 backups                        snapshots for the operator
 clients                        requests and replies
 committees                     requests about the committee of a BFT cluster
 dry_runs                       hashes of snapshots before that committee changes
+erasure                        removing forgotten users from the disk
 tunnels                        writes that reach the leader through a follower
 snapshots                      when to take a snapshot, and whom to ask for one
 readiness                      whether writes succeed
@@ -50,6 +52,7 @@ from node.protocol import (
     Code,
     CommitteeRequest,
     DigestReport,
+    ErasureDue,
     FromClient,
     HistoryRequest,
     MembersAnswer,
@@ -71,6 +74,7 @@ from node.replica.committees import NOT_THE_OPERATOR, CommitteeDesk
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestSchedule, DigestWatch
 from node.replica.distance import DistanceWatch
 from node.replica.dry_runs import DryRunner
+from node.replica.erasure import Erasure
 from node.replica.lag import LagWatch
 from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolError, check_pairs, check_records
 from node.replica.readiness import Readiness
@@ -86,6 +90,7 @@ from node.settings import Settings
 from node.state.meaning import is_users_machine
 from node.state.signed_requests import RequestCheck
 from node.state.state import Applied, DigestDue, PreparedSnapshot, ReplicatedState
+from node.storage.archive import Archive, ArchiveSettings
 from node.storage.compaction import Compaction
 from node.storage.durability_gate import Gate
 from node.storage.journal import Recorder, RecoveredJournal
@@ -127,6 +132,7 @@ _HANDLED_HERE: Final = frozenset(
         ToClient,
         Obstacle,
         TrialWanted,
+        ErasureDue,
     )
 )
 """Messages between replicas that this module handles. All others go to the core."""
@@ -145,13 +151,14 @@ class Replica:
         self, *, node: NodeId, identity: Identity, core: Core, journal: Recorder, recovered: RecoveredJournal,
         state: ReplicatedState, disk: Disk, newest: tuple[SnapshotMeta, list[bytes]] | None = None,
         settings: Settings | None = None, requests: RequestCheck | None = None, domains: Mapping[NodeId, str] | None = None,
-        plugin_check: MessageCheck | None = None,
+        plugin_check: MessageCheck | None = None, archive: ArchiveSettings | None = None,
     ) -> None:  # fmt: skip
         """`recovered`: what was read from the journal. `newest`: (description, chunks) of the newest snapshot, if there is one.
         `disk`: only used to read file names, snapshots and the free space. `requests`: checks signed requests; if it is given,
         only signed requests are accepted. `domains`: member -> its power domain, for the status of a core that does not know
         them. `plugin_check`: given for the core of a plugin; `turn` then raises ProtocolError for a message that cannot be sent
-        or a record that cannot be stored. Raises ValueError if journal and snapshot do not fit together."""
+        or a record that cannot be stored. `archive`: None if `journal` keeps no replaced segments. Raises ValueError if journal
+        and snapshot do not fit together."""
         self.node = node
         self.core = core
         self._plugin_check = plugin_check
@@ -237,6 +244,19 @@ class Replica:
             search=search,
             at_checkpoints=at_checkpoints,
         )
+        self._archive = Archive(disk, compaction, gate, archive or ArchiveSettings())
+        self._erasure = Erasure(
+            disk=disk,
+            state=state,
+            abilities=abilities,
+            gate=gate,
+            compaction=compaction,
+            snapshots=self._snapshots,
+            archive=self._archive,
+            at_checkpoints=at_checkpoints,
+            byzantine=signed,
+        )
+        compaction.before_snapshot = self._erasure.record
         self._replay: Replay | None = None
         if is_users_machine(state):
             self._replay = Replay(
@@ -282,6 +302,8 @@ class Replica:
         self._carry_out(now)
         if self.abilities.member_changes is None:
             self.writes.propose_first_command()  # every member may propose
+        self._archive.start(self.view.last_index, self._effects)
+        self._erasure.start(self._effects)
         self._compaction.start(self.view.certified_snapshot, self._effects)
         self._update_space(now)
         self._report_final_snapshot(now)
@@ -314,6 +336,8 @@ class Replica:
         if kind not in _HANDLED_HERE:
             self.core.receive(sender, message, now, self._out)
             self._carry_out(now)
+        elif kind is ErasureDue:
+            self._erasure.receive(sender, message, self.view)
         elif self.view.conflict_index:
             # The others have another history. Their states must not replace this one, nor this one theirs.
             if kind is ChunkRequest:
@@ -463,6 +487,7 @@ class Replica:
                 self._replay.job_done(number)
             if self._dry_runs is not None:
                 self._dry_runs.job_done(number, now, self._effects)
+            self._erasure.job_done(number, self._effects)
             if self._compaction.reserved(number):
                 self._update_space(now)
             else:
@@ -642,7 +667,9 @@ class Replica:
         if self._leads and now >= self._lag.due:  # heartbeats cause enough turns
             self._lag.look(self.core.observe(), now)
         if now >= self.readiness.due:  # heartbeats and rounds cause enough turns
-            self.readiness.look(self.core.observe(), now, self._effects)
+            view = self.core.observe()
+            self.readiness.look(view, now, self._effects)
+            self._tidy_disk(view, now)
         if now >= self._idle.due:
             idle = self._idle.sweep(self.state.sessions.last_used(), now)
             for session, last_index in idle if self._does_chores else ():
@@ -744,6 +771,8 @@ class Replica:
             }
         if state.abilities.formats is not None and not state.witness:
             fields["command_format"] = self.writes.formats.needed()
+        if (erasure := self._erasure.status()) is not None:
+            fields["erasure"] = erasure
         if core.facts:
             fields["facts"] = core.facts
         return fields
@@ -1035,6 +1064,14 @@ class Replica:
                 if self._replay is not None:
                     records = [*records, *self._replay.checks.state_records(self._compaction.index)]
                 self._gate.rotate(records, out.ticket, self._effects)
+
+    def _tidy_disk(self, view: CoreView, now: int) -> None:
+        """Delete files that exceed the archive's limit, or that have what was forgotten."""
+        if self.stopping:
+            return
+        self._archive.limit(self._effects)
+        self._erasure.look(view, bool(self.quarantined), now, self._out, self._effects)
+        self._carry_out(now)
 
     def _snapshot_job_done(self, number: int, now: int) -> None:
         """Handle the end of disk job `number`, if it wrote a snapshot: tell the core, and restore the state from it if it was

@@ -23,6 +23,19 @@ class UsageFields(TypedDict):
     expired: int
 
 
+class ErasureFields(TypedDict):
+    """How far a node has removed forgotten users from its disk (`node.replica.erasure`)."""
+
+    due_index: int
+    """The latest entry that has forgotten a user, as far as this node knows."""
+    done_index: int
+    """The users that were forgotten up to this entry are in none of the files that the node can do without."""
+    obstacle: str | None
+    """What keeps the node from erasing. None if it is done, or only needs time."""
+    files: list[str]
+    """The files that may still have a forgotten user."""
+
+
 class OptionalFields(TypedDict, total=False):
     """The fields that a status may lack. The first six come from a real node's process, so a simulated node has none."""
 
@@ -57,6 +70,8 @@ class OptionalFields(TypedDict, total=False):
     usage: dict[str, UsageFields]
     """What is limited (a key of `LIMIT_NAMES`) -> its usage, from a machine that can become full (`node.machine.ReportsUsage`).
     Witnesses do not say."""
+    erasure: ErasureFields
+    """Absent if no user was ever forgotten. Nodes of 0.8.0 do not say, and do not erase."""
     command_format: int
     """The format of commands that the state needs (`node.machine.HasFormats`). Witnesses and nodes of 0.8.0 do not say."""
 

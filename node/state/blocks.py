@@ -35,6 +35,7 @@ SIGNED_COMMANDS: Final = 3
 SIGNED_OPEN: Final = 4
 LIMITS: Final = 5
 FIRST: Final = 6
+WITH_COMMANDS: Final = (COMMANDS, SIGNED_COMMANDS)
 
 NEEDS: Final = "format"
 

@@ -175,6 +175,9 @@ class ReplicatedState:
         """The part of `work` that was for bulk loads (`node.machine.HasBulkCommands`)."""
         self.extra_bytes_applied = 0
         """The sum of `extra_bytes` for all commands that were applied."""
+        self.erasing_index = 0
+        """The last entry with a command that erases (`node.machine.HasErasingCommands`), of those that this process has applied.
+        It is no part of the replicated state."""
         self.digest_parts = 1 << 30
         """How many changed parts of the state machine `apply` and `continue_digest` hash for a digest, at first (`_GROWTH`)."""
         self._unfinished: _PartialDigest | None = None
@@ -240,6 +243,10 @@ class ReplicatedState:
         groups = blocks.decode_block(payload)
         if len(groups) > 1:
             sometimes("an entry holds what several clients asked for")
+        erasing = self.abilities.erasing_commands
+        # A command that a client has repeated counts, too: it has no effect, but has brought the data into the log again.
+        if erasing is not None and any(erasing.erases(group[4]) for group in groups if group[0] in blocks.WITH_COMMANDS):
+            self.erasing_index = index
         for group in groups:
             kind = group[0]
             if kind == blocks.COMMANDS:

@@ -111,6 +111,10 @@ class Compaction:
         """When `timeout` must be called, or when space must be requested again (`must_retry_space`)."""
         self.full = False
         """Whether the disk has no space for the next snapshot."""
+        self.archived: Sequence[int] = ()
+        """The snapshots that are kept because generations of the archive begin with them (`node.storage.archive`)."""
+        self.before_snapshot: Callable[[Effects], None] | None = None
+        """Is called before a snapshot is written, and may add jobs that must be done first."""
         self._growth = growth
         self._space_at = NEVER
         self._reserving = 0  # number of the running job that reserves space, 0 if there is none
@@ -143,7 +147,7 @@ class Compaction:
         # journal begins after them would look as if it had lost its data, and would not start any more.
         damaged = [index for index in found if index > self.index]
         unsigned = self._unsigned(names, certified)
-        self.reserve(effects, snapshot.tidy_ops(names, {self.index, older, certified, *damaged, *unsigned}))
+        self.reserve(effects, snapshot.tidy_ops(names, {self.index, older, certified, *damaged, *unsigned, *self.archived}))
 
     def _unsigned(self, names: Iterable[str], certified: int) -> list[int]:
         """Return the newest snapshots after `certified`. In a BFT cluster, the late vote of a slow or Byzantine member may still
@@ -261,7 +265,12 @@ class Compaction:
     def _write(self, own: OwnSnapshot, effects: Effects) -> None:
         self._schedule_next(own.state.work)
         self._early = False
+        self._prepare(effects)
         self._writing = (self._job(own.ops, effects), own)
+
+    def _prepare(self, effects: Effects) -> None:
+        if self.before_snapshot is not None:
+            self.before_snapshot(effects)
 
     def _job(self, ops: Sequence[Op] | Callable[[], Sequence[Op]], effects: Effects) -> int:
         self._number += 1
@@ -359,6 +368,7 @@ class Compaction:
             return
         ops = snapshot.write_ops(assembly.manifest, assembly.chunks)
         self._early = False
+        self._prepare(effects)
         if self._large is not None:
             self._job(ops, effects)
             fetched = FetchedSnapshot(assembly.meta, self._disk, self._large)
@@ -419,9 +429,9 @@ class Compaction:
     ) -> None:
         """Call this when a snapshot is durable and the core has been told of it. Sets `rotate`, except after an early snapshot
         (see `take`) and while signatures are awaited (see `signed`). Removes older snapshots, except the previous one, the one at
-        `certified`, those that a quorum may still sign and those that are `fetched` by peers. `certified`: index of the newest
-        snapshot that a quorum has signed, 0 if there is none (`CoreView.certified_snapshot`). `distrusted`: the previous snapshot
-        is of a diverged state, so it is removed, too."""
+        `certified`, those that a quorum may still sign, the `archived` ones and those that are `fetched` by peers. `certified`:
+        index of the newest snapshot that a quorum has signed, 0 if there is none (`CoreView.certified_snapshot`). `distrusted`:
+        the previous snapshot is of a diverged state, so it is removed, too."""
         # Keep the previous snapshot, because a peer may be fetching it. Also keep the newest one that a quorum has signed,
         # however old it is. A node that has fallen behind can only recover from a signed snapshot. If the quorum needs the
         # signature of that node, no newer snapshot can be signed before it has recovered.
@@ -437,7 +447,7 @@ class Compaction:
         effects.events.append(("snapshot", {"index": meta.index, "bytes": meta.size}))
         names = self._disk.names()
         useful = [] if distrusted else [*self._unsigned(names, certified), *fetched]
-        self.reserve(effects, snapshot.clean_ops(names, {meta.index, older, certified, *useful}))
+        self.reserve(effects, snapshot.clean_ops(names, {meta.index, older, certified, *useful, *self.archived}))
         if self._next_checkpoint is not None:
             checkpoint, self._next_checkpoint = self._next_checkpoint, None
             if checkpoint.state.index > meta.index:

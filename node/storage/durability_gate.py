@@ -42,12 +42,15 @@ class Gate:
         self.space_changed = False
         """Whether a job that reserves space has finished since the last call of `node.storage.space.Space.look`, so that `room`
         may have changed."""
+        self.last_job = 0
+        """Number of the last job."""
+        self.last_rotation = 0
+        """Number of the last job that begins a new segment; 0 if there was none."""
         self._entries_end = UNLIMITED_SPACE  # entries are accepted up to this value of `journal_bytes`
         self._reserve_at = NEVER  # more space is reserved when `journal_bytes` exceeds this
         self._reserving = 0  # number of the job that reserves space, 0 if there is none
         self._durable_ticket = 0  # ticket up to which all records are durable
         self._last_ticket = 0  # ticket of the last job
-        self._last_job = 0  # number of the last job
         self._unfinished_jobs: deque[tuple[int, int, int]] = deque()  # (number, ticket, journal position after it)
         # (ticket to wait for, destination, message). If the disk hangs, the oldest are dropped. Messages may get lost anyway.
         self._delayed: deque[tuple[int, NodeId, Any]] = deque(maxlen=MAX_DELAYED)
@@ -88,6 +91,12 @@ class Gate:
             return
         ops, position = self._journal.rotate(state_records)
         self._job_that_reserves(ops, position, ticket, effects)
+        self.last_rotation = self.last_job
+
+    @property
+    def is_rotating(self) -> bool:
+        """Whether the job `last_rotation` is unfinished."""
+        return bool(self._unfinished_jobs) and self._unfinished_jobs[0][0] <= self.last_rotation
 
     def reserve(self, effects: Effects) -> None:
         """Reserve disk space for the journal's next writes. `full` tells later whether there was enough."""
@@ -99,7 +108,7 @@ class Gate:
             self._job(ops + space, position, ticket, effects)
         if space:
             self._reserve_at = NEVER
-            self._reserving = self._last_job
+            self._reserving = self.last_job
 
     @property
     def room(self) -> int:
@@ -141,10 +150,10 @@ class Gate:
 
     def _job(self, ops: list[Op], position: int, ticket: int, effects: Effects) -> None:
         self.journal_bytes = self._journal.size
-        self._last_job += 1
+        self.last_job += 1
         self._last_ticket = ticket
-        self._unfinished_jobs.append((self._last_job, ticket, position))
-        effects.jobs.append(Job(JOURNAL, self._last_job, ops))
+        self._unfinished_jobs.append((self.last_job, ticket, position))
+        effects.jobs.append(Job(JOURNAL, self.last_job, ops))
 
     def done(self, number: int, effects: Effects) -> int:
         """Handle the end of job `number` and all earlier ones: send the messages that waited for them. Returns the ticket up to

@@ -5,7 +5,7 @@ The steps are:
 
 1. `declare_lost` creates the empty file `lost-N`, the *marker*. N counts the losses of this folder. No journal is opened while
    a marker exists.
-2. `start_anew` renames the old files to `aside-N-...`. The node never reads or removes them.
+2. `start_anew` renames the old files to `aside-N-...`. The node never reads them, and only an erasure removes them.
 3. It writes the first segment of the new journal into the marker, and renames the marker to that segment.
 
 So one rename both ends the declaration and begins the journal that forbids signing. After a power cut, there is either the
@@ -34,6 +34,11 @@ def aside_prefix(loss: int) -> str:
 def generations(names: Iterable[str]) -> list[int]:
     """Return the numbers of the losses of which files were set aside, ascending."""
     return _numbers(_ASIDE, names)
+
+
+def set_aside(names: Iterable[str]) -> list[str]:
+    """Return the files among `names` that were set aside at any loss."""
+    return [name for name in names if _ASIDE.fullmatch(name)]
 
 
 def is_declared(names: Iterable[str]) -> bool:

@@ -221,6 +221,8 @@ class Storage:
     """A new snapshot is taken when the journal has grown by this many bytes since the last one."""
     archive: bool = False
     """Whether old files (segments) of the journal are kept instead of deleted."""
+    archive_bytes: Annotated[int, Whole(1 << 16, 1 << 50)] = 1 << 30
+    """The oldest of these files are deleted when all have this size (`node.storage.archive`)."""
     platter: Path | None = None
     """Folder in which the node records which data is durable, for simulated power cuts (`node.io.disk.durability_marks`). Without
     it, nothing is recorded."""

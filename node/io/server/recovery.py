@@ -24,6 +24,7 @@ from node.replica.output_check import ProtocolError, RealMessageCheck
 from node.replica.replica import Replica, Settings
 from node.state.state import ReplicatedState, WatchedState
 from node.storage import first_state, forgetting
+from node.storage.archive import ArchiveSettings
 from node.storage.disk_contents import declare_advice, read_disk
 from node.storage.segment import Identity
 
@@ -120,8 +121,10 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         cheaper=config.serving.cheaper,
     )
     first_limits = settings.first_limits(signed=requests is not None)
+    applied = None
     if config.storage.archive and plugins.is_plugin(config.protocol):
-        state: ReplicatedState = WatchedState(machine, first_limits, [AppliedLog(config.data).add], config.witness)
+        applied = AppliedLog(config.data)
+        state: ReplicatedState = WatchedState(machine, first_limits, [applied.add], config.witness)
     else:
         state = ReplicatedState(machine, first_limits, config.witness)
     if config.first_state is not None and found.newest is None:
@@ -144,6 +147,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
             requests=requests,
             domains={member.id: member.domain for member in config.members},
             plugin_check=plugin_check,
+            archive=ArchiveSettings(config.storage.archive, config.storage.archive_bytes, applied),
         )
     except (NewerFormat, MachineMistake) as error:
         raise NodeFailed(f"{config.data}: {error}", code=2) from None

@@ -10,6 +10,7 @@ from node.io.config.plugins import is_plugin
 from node.replica.output_check import MessageCheck
 from node.replica.replica import Replica
 from node.state.state import WatchedState
+from node.storage.archive import ArchiveSettings
 from node.storage.disk_contents import read_disk
 from node.storage.journal import Journal
 from sim.virtual.hosts.base import BaseHost
@@ -77,6 +78,7 @@ def recover(host: BaseHost, sender: WatchedSender) -> tuple[Replica, list[Record
         requests=requests,
         domains=world.plan.power_domains,
         plugin_check=message_check if is_plugin(world.plan.protocol) else None,
+        archive=ArchiveSettings(is_on=True),
     )
     host.started_with_damage = bool(found.recovered.after_damage)
     return replica, core.state_records() if host.started_with_damage else found.recovered.records, found.notes

@@ -73,7 +73,7 @@ def regions(disk: MemoryDisk, parts: Collection[str] = PARTS) -> list[FileRegion
     snapshots = [name for name in names if _SNAPSHOT.fullmatch(name)]
     found: list[FileRegion] = []
     for name in names:
-        if name.startswith("archive-"):
+        if name.startswith("archive-") and _SEGMENT.fullmatch(name):
             found.append(FileRegion(name, "archived segment", 0, disk.file(name).promised))
         elif name in segments:
             found += _of_segment(disk, name, name == segments[-1])
