@@ -162,6 +162,10 @@ def is_readable(status: StatusFields) -> bool:
             numbers += [cast(int, status["round_trip_us"]), *advice.values()]
         for usage in known_usage(status).values():
             numbers += [usage["used"], usage["limit"], usage["expired"]]
+        if "erasure" in status:
+            erasure = status["erasure"]
+            numbers += [erasure["due_index"], erasure["done_index"]]
+            texts += [erasure["obstacle"] or "", *erasure["files"]]
         for piece in facts.get("evidence", ()):
             numbers.append(piece["round"])
             texts += [piece["node"], piece["kind"]]

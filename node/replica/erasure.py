@@ -13,6 +13,7 @@ snapshots.
 A witness applies no commands, and neither does a node that catches up by a snapshot. So the nodes keep telling each other the
 index of the latest such command. Two empty files preserve the indexes across a restart (docs/reference/journal-format.md)."""
 
+from collections.abc import Callable
 from typing import Final
 
 from consensus.core import NEVER, CoreAbilities, CoreView, NodeId, Out
@@ -67,7 +68,7 @@ class Erasure:
 
         names = disk.names()
         self.done_index = _DONE.highest(names)
-        """No file has the data that the commands up to this entry have removed."""
+        """The commands up to this entry need no further erasure."""
         self.due_index = max(self.done_index, _DUE.highest(names))
         """The latest entry that is known to have removed data."""
         self._recorded_index = self.due_index  # as far as a file says so, or will
@@ -81,6 +82,8 @@ class Erasure:
         self._last_job = 0  # the job of step 3, while it runs
         self._deleted: list[str] = []
         self._obstacle = ""
+        self.files_elsewhere: Callable[[], list[str]] = list
+        """Returns the files outside of the data folder that have an older state, and that the node cannot do without."""
 
     def start(self, effects: Effects) -> None:
         """Erase again if the snapshot of the last erasure is lost, because the node will then get older entries again."""
@@ -116,14 +119,9 @@ class Erasure:
             self.due_index = index
             self._remind_at = 0
 
-    def _note_own_commands(self) -> None:
-        # The first start after an upgrade applies old commands again. That must not cost the operator an archive.
-        if self._state.erasing_index > self._archive.inherited_index:
-            self._note(self._state.erasing_index)
-
     def record(self, effects: Effects) -> None:
         """Make `due_index` durable. This must precede each snapshot, because a restart does not apply the commands in it."""
-        self._note_own_commands()
+        self._note(self._state.erasing_index)
         if self.due_index > self._recorded_index:
             ops: list[Op] = [Create(_DUE.name(self.due_index)), SyncDirectory(), Remove(_DUE.name(self._recorded_index))]
             self._compaction.perform(ops, effects)
@@ -133,7 +131,7 @@ class Erasure:
 
     def look(self, view: CoreView, quarantined: bool, now: int, out: Out, effects: Effects) -> None:
         """Do the next step if it is due. To be called several times a second. The caller then carries out `out`."""
-        self._note_own_commands()
+        self._note(self._state.erasing_index)
         if not self.due_index:
             return
         if now >= self._remind_at:
@@ -217,14 +215,22 @@ class Erasure:
             return
 
         sometimes("a node erases its older files")
-        self._deleted = self._archive.clear(effects)
-        older = [*_older_snapshots(names, target), *forgetting.set_aside(names)]
+        if not self._spares_archive(target):
+            self._deleted = self._archive.clear(effects)
+        archived = [snapshot.snapshot_name(index) for index in self._compaction.archived]
+        older = [name for name in _older_snapshots(names, target) if name not in archived]
+        older += forgetting.set_aside(names)
         self._deleted += older
+
         ops: list[Op] = [*map(Remove, older), SyncDirectory(), Create(_DONE.name(target)), SyncDirectory()]
         ops += [Remove(_DONE.name(index)) for index in _DONE.indexes(names) if index < target]
         ops += [Remove(_DUE.name(index)) for index in _DUE.indexes(names) if index <= target]
         self._recorded_index = max(self._recorded_index, target)
         self._last_job = self._compaction.compute([*ops, SyncDirectory()].copy, effects)
+
+    def _spares_archive(self, index: int) -> bool:
+        """The first start after an upgrade applies old commands again. That must not cost the operator an archive."""
+        return index <= self._archive.inherited_index
 
     def job_done(self, number: int, effects: Effects) -> None:
         """Handle the end of a job in the lane of snapshots."""
@@ -240,7 +246,7 @@ class Erasure:
 
     def status(self) -> ErasureFields | None:
         """Return None if no command has ever removed data."""
-        self._note_own_commands()
+        self._note(self._state.erasing_index)
         if not self.due_index:
             return None
         is_done = self.due_index == self.done_index
@@ -248,12 +254,14 @@ class Erasure:
             "due_index": self.due_index,
             "done_index": self.done_index,
             "obstacle": None if is_done else self._obstacle or None,
-            "files": [] if is_done else self._files_to_erase(),
+            "files": [*self._files_to_erase(is_done), *self.files_elsewhere()],
         }
 
-    def _files_to_erase(self) -> list[str]:
+    def _files_to_erase(self, is_done: bool) -> list[str]:
+        if is_done and not self._spares_archive(self.done_index):
+            return []
         names = self._disk.names()
-        files = [journal.segment_name(number) for number in journal.segment_numbers(names, "journal")]
+        files = [] if is_done else [journal.segment_name(number) for number in journal.segment_numbers(names, "journal")]
         files += _older_snapshots(names, self.due_index)
         if journal.segment_numbers(names, "archive"):
             files.append("archive-*.seg")

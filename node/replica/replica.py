@@ -245,7 +245,7 @@ class Replica:
             at_checkpoints=at_checkpoints,
         )
         self._archive = Archive(disk, compaction, gate, archive or ArchiveSettings())
-        self._erasure = Erasure(
+        self.erasure = Erasure(
             disk=disk,
             state=state,
             abilities=abilities,
@@ -256,7 +256,7 @@ class Replica:
             at_checkpoints=at_checkpoints,
             byzantine=signed,
         )
-        compaction.before_snapshot = self._erasure.record
+        compaction.before_snapshot = self.erasure.record
         self._replay: Replay | None = None
         if is_users_machine(state):
             self._replay = Replay(
@@ -303,7 +303,7 @@ class Replica:
         if self.abilities.member_changes is None:
             self.writes.propose_first_command()  # every member may propose
         self._archive.start(self.view.last_index, self._effects)
-        self._erasure.start(self._effects)
+        self.erasure.start(self._effects)
         self._compaction.start(self.view.certified_snapshot, self._effects)
         self._update_space(now)
         self._report_final_snapshot(now)
@@ -337,7 +337,7 @@ class Replica:
             self.core.receive(sender, message, now, self._out)
             self._carry_out(now)
         elif kind is ErasureDue:
-            self._erasure.receive(sender, message, self.view)
+            self.erasure.receive(sender, message, self.view)
         elif self.view.conflict_index:
             # The others have another history. Their states must not replace this one, nor this one theirs.
             if kind is ChunkRequest:
@@ -487,7 +487,7 @@ class Replica:
                 self._replay.job_done(number)
             if self._dry_runs is not None:
                 self._dry_runs.job_done(number, now, self._effects)
-            self._erasure.job_done(number, self._effects)
+            self.erasure.job_done(number, self._effects)
             if self._compaction.reserved(number):
                 self._update_space(now)
             else:
@@ -771,7 +771,7 @@ class Replica:
             }
         if state.abilities.formats is not None and not state.witness:
             fields["command_format"] = self.writes.formats.needed()
-        if (erasure := self._erasure.status()) is not None:
+        if (erasure := self.erasure.status()) is not None:
             fields["erasure"] = erasure
         if core.facts:
             fields["facts"] = core.facts
@@ -1070,7 +1070,7 @@ class Replica:
         if self.stopping:
             return
         self._archive.limit(self._effects)
-        self._erasure.look(view, bool(self.quarantined), now, self._out, self._effects)
+        self.erasure.look(view, bool(self.quarantined), now, self._out, self._effects)
         self._carry_out(now)
 
     def _snapshot_job_done(self, number: int, now: int) -> None:

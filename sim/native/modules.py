@@ -53,7 +53,7 @@ _PACKAGES: Final = {
     "sim.virtual.net": "network",
     "sim.virtual.oracles": (
         "answers bft bft_catching_up bft_chain bft_epochs bft_reader bft_reads bft_rejoining bft_rules bft_slow_members "
-        "byzantine durability oracle raft raft_evidence raft_features raft_older_disks "
+        "byzantine durability erasure oracle raft raft_evidence raft_features raft_older_disks "
         "raft_quorums raft_rules ranking slow_progress standard"
     ),
     "sim.virtual.phases": "healing",

@@ -7,13 +7,14 @@ import contextlib
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from consensus.bft.block import Block
 from consensus.raft.membership import read_texts
 from node.admin import blocking
-from node.admin.backup import bft_backup, bft_download, download
+from node.admin.backup import bft_backup, bft_download, download, forgotten_users
 from node.admin.backup.bft_backup import Description
 from node.admin.backup.bft_history import History, PublicKeys
 from node.admin.backup.bft_salvage import Snapshot
@@ -66,11 +67,8 @@ def backup(cluster: Source, target: Path, progress: Watch = lambda percent, prob
 
 
 def _backup_bft(cluster: Source, description: Description, target: Path, taken: str, progress: Watch) -> dict[str, Any]:
-    if cluster.supervisor is None:
-        where = client_file.load(cluster.files.client_folder(OPERATOR))
-        history, signed = blocking.run(bft_download.fetch, where, description.signers, progress)
-    else:
-        history, signed = _final_history_from_disks(cluster, description, progress)
+    read = _history_from_network if cluster.supervisor is None else _final_history_from_disks
+    history, signed = forgotten_users.read_without(partial(read, cluster, description, progress), cluster, description, progress)
     description = replace(description, signers=history.signers)  # the cluster may be further than its folder
     has_changed = history.signers.beginning is not None
     files = {bft_backup.BLOCKS_FILE: history.encode()}
@@ -124,6 +122,11 @@ def _too_few_disks(cluster: Source, lost: Mapping[str, str]) -> ClusterError:
         "If these disks are lost, see `recover`",
         FAILED,
     )
+
+
+def _history_from_network(cluster: Source, description: Description, progress: Watch) -> tuple[History, Snapshot | None]:
+    where = client_file.load(cluster.files.client_folder(OPERATOR))
+    return blocking.run(bft_download.fetch, where, description.signers, progress)
 
 
 def _final_history_from_disks(cluster: Source, description: Description, progress: Watch) -> tuple[History, Snapshot | None]:

@@ -51,7 +51,8 @@ _IF_HIGHER: Final = {
     "limits.queries_in_queue": _MORE_MEMORY,
     "limits.connection_bytes": _MORE_MEMORY,
     "storage.snapshot_bytes": "your node's journal grows larger, and a restart takes longer",
-    "storage.archive": "your node never deletes its journal, so the disk fills up",
+    "storage.archive": "your node keeps old segments of its journal, which take disk space",
+    "storage.archive_bytes": "your node's old segments may fill its disk",
     "serving.model_us": "your node delays every query on purpose, as in a drill",
     "serving.cold_ms": "your node delays queries after a start on purpose, as in a drill",
 }

@@ -127,14 +127,15 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         state: ReplicatedState = WatchedState(machine, first_limits, [applied.add], config.witness)
     else:
         state = ReplicatedState(machine, first_limits, config.witness)
+    config_folder = config.source.parent if config.source else Path()
     if config.first_state is not None and found.newest is None:
-        _begin_with_first_state(state, config.source.parent if config.source else Path(), config.first_state.root)
+        _begin_with_first_state(state, config_folder, config.first_state.root)
     plugin_check = None
     if plugins.is_plugin(config.protocol):
         members = [member.id for member in config.members]
         plugin_check = RealMessageCheck(config.node, members, byzantine=config.committee is not None)
     try:
-        return Replica(
+        replica = Replica(
             node=config.node,
             identity=identity,
             core=core,
@@ -163,6 +164,9 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
             # The node does not give up its files by itself, because a wrong configuration would make all members do so at once.
             advice = f"If its configuration is right, {declare_advice(config.node)}"
         raise NodeFailed(f"{config.data}: {problem}. This node must not vote with this data. {advice}", code=2) from None
+    if config.first_state is not None:
+        replica.erasure.files_elsewhere = lambda: [first_state.FILE] if exists(config_folder / first_state.FILE) else []
+    return replica
 
 
 def declare_lost(config: NodeConfig) -> None:

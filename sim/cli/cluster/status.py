@@ -17,6 +17,7 @@ from node.io.monitoring.alarms import BY_NAME, FULL, NEARLY_FULL
 from node.io.terminal import echo
 from node.replica.distance import advice_text, slowness_text
 from node.replica.status import LIMIT_NAMES, UsageFields, epoch_of, is_follower, is_rejoining
+from sim.cli.cluster.erasure_notes import erasures
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
@@ -30,8 +31,9 @@ from sim.script.local_cluster import LocalCluster
 @click.option("--links", is_flag=True, help="Also show the traffic and the losses of each link.")
 @common
 def status(links: bool, folder: Path) -> None:
-    """Show the power, role and progress of each node, any partitions and alarms, how full the model is, and whether the nodes'
-    states agree. After an upgrade, it also prints the command for each switch that is due.
+    """Show the power, role and progress of each node, any partitions and alarms, how full the model is, whether the nodes'
+    states agree, and whether forgotten users have left the disks. After an upgrade, it also prints the command for each switch
+    that is due.
 
     For a deployed cluster, give --folder the folder that `deploy` has written, or a client's folder. The exit code is then 1
     if too few nodes answer for writes to work, and 3 if none answers."""
@@ -48,7 +50,7 @@ def status(links: bool, folder: Path) -> None:
         show(status_table(result))
         notes = (
             partitions, unanswered, epochs, uncertified, other_members, tolerance, rejoining, model, evidence, replay_problems,
-            alarms, distance, versions, switches,
+            erasures, alarms, distance, versions, switches,
         )  # fmt: skip
         for message in (*(line for note in notes for line in note(result)), _first_end(where)):
             hint(message)

@@ -139,9 +139,13 @@ def delete(items: tuple[Id, ...], folder: Path) -> dict[str, Any]:
 @click.argument("users", nargs=-1, required=True, type=ID, metavar="USER...", help="Ids of users.")
 @common
 def forget(users: tuple[Id, ...], folder: Path) -> dict[str, Any]:
-    """Remove users from all versions of the model."""
+    """Remove users from all versions of the model, and from the nodes' disks. This also deletes the nodes' archives of the
+    log."""
     result = _change(folder, lambda feed: feed.forget_users(users), "user", "forgotten")
-    say("Journals, older snapshots and backups still have copies; docs/how-to/manage-the-model.md says for how long.")
+    say(
+        "The nodes now erase their older journals, snapshots and archives; `ridethrough cluster status` shows when they are done."
+        " Earlier backups and exports keep their copies."
+    )
     return result
 
 

@@ -11,6 +11,7 @@ from typing import Final
 from node.ranking import ModelSettings, RankingMachine, commands, queries, warm
 from node.ranking.ids import Id
 from sim.virtual.determinism.streams import below, pick
+from sim.virtual.oracles.erasure import Erased
 from sim.virtual.oracles.ranking import RankingPromises
 from sim.virtual.oracles.ranking_reference import source_of
 from sim.virtual.subjects import MachineSubject
@@ -250,7 +251,7 @@ class ChurnWorkload(ShopWorkload):
 
 def _subject(settings: ModelSettings, first_command: bytes, kind: type[ShopWorkload] = ShopWorkload) -> MachineSubject:
     workload = partial(kind, settings)
-    return MachineSubject("ranking", RankingMachine, workload, first_command, oracles=(RankingPromises,), source=source_of)
+    return MachineSubject("ranking", RankingMachine, workload, first_command, oracles=(RankingPromises, Erased), source=source_of)
 
 
 _NARROW: Final = ModelSettings(factors=4, history=4, window=3, neighbours=4, negatives=2)
