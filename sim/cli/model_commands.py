@@ -18,7 +18,7 @@ SECTIONS: Final = {
         Entry("hide", "sim.cli.model.manage", "Keep items out of all rankings."),
         Entry("unhide", "sim.cli.model.manage", "Let hidden items be ranked again."),
         Entry("delete", "sim.cli.model.manage", "Remove items from all versions."),
-        Entry("forget", "sim.cli.model.manage", "Remove users from all versions."),
+        Entry("forget", "sim.cli.model.manage", "Remove users from all versions, and from the disks."),
     ),
     "Files": (
         Entry("import", "sim.cli.model.import_export", "Train the model with a table of interactions."),

@@ -17,6 +17,7 @@ from node.state.blocks import Group, encode_block
 from node.state.signed_requests import RequestCheck
 from node.state.state import ReplicatedState
 from node.storage import snapshot
+from node.storage.archive import ArchiveSettings
 from node.storage.journal import Journal, RecoveredJournal
 from node.storage.segment import Identity
 from sim.virtual.hosts.disk.memory_disk import MemoryDisk
@@ -227,8 +228,10 @@ class Alone:
     """The only member of a cluster, with a real Raft core. Its power fails after `dies_at` disk operations (None: never). `said`:
     all messages to clients."""
 
-    def __init__(self, settings: Settings, seed: int = 0) -> None:
-        self.settings, self.seed = settings, seed
+    def __init__(self, settings: Settings, seed: int = 0, machine: Callable[[], Machine] = KvMachine) -> None:
+        self.settings, self.seed, self.machine = settings, seed, machine
+        self.archive = ArchiveSettings(is_on=True)
+        """For the next `boot`."""
         self.disk = MemoryDisk()
         self.identity = Identity("alone", "n1")
         self.disk.perform(Journal.create_ops(self.identity, 4096))
@@ -245,7 +248,7 @@ class Alone:
         journal, recovered = Journal.open(self.disk, self.identity, archive=True, reserve=4096)
         core = RaftCore("n1", ["n1"], random.Random(self.life), Timing(retain_bytes=300))
         newest = snapshot.newest(self.disk, self.identity)
-        state = ReplicatedState(KvMachine())
+        state = ReplicatedState(self.machine())
         self.replica = Replica(
             node="n1",
             identity=self.identity,
@@ -256,6 +259,7 @@ class Alone:
             disk=self.disk,
             newest=newest,
             settings=self.settings,
+            archive=self.archive,
         )
         self.jobs: list[Job] = []
         self.replica.start(self.now)

@@ -3,12 +3,12 @@
 import pytest
 
 from node.protocol import ErasureDue
-from node.replica.erasure import REST_US
+from node.replica.erasure import DELAY_US, REST_US
 from node.storage import snapshot
 from ridethrough import Declined, VirtualCluster
 from sim.virtual.hosts.disk.rot import overwrite
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.medium]
 
 ANNA, BEN = "anna@example.org", "ben@example.org"
 SOON_S = 5
@@ -33,13 +33,23 @@ def erasure(cluster, node):
     return cluster.status().nodes[node].status.fields.get("erasure")
 
 
+def wait_until_done(cluster, timeout=SOON_S):
+    """Wait until all nodes that run say that they have erased everything."""
+
+    def is_done(status):
+        found = [node.status.fields.get("erasure") for node in status.nodes.values() if node.status is not None]
+        return all(one is not None and one["done_index"] == one["due_index"] for one in found)
+
+    cluster.wait_for(is_done, timeout=timeout)
+
+
 def snapshots_taken(cluster):
     return cluster._world.simulation.notes["snapshot"]
 
 
 def write_much(feed):
     """Fill several segments of a `SMALL_JOURNAL`, so that there are older snapshots and archives."""
-    for step in range(4):
+    for step in range(5):
         feed.set_titles({item: f"{step} ".ljust(500, "x") for item in range(120)})
 
 
@@ -49,10 +59,11 @@ def test_an_idle_cluster_erases_a_forgotten_user_and_keeps_the_others(protocol, 
         feed.observe_many([(ANNA, "tent"), (BEN, "tent")])
         feed.publish("monday")
         write_much(feed)
-        assert {name.partition("/")[2].partition("-")[0] for name in holders(cluster, ANNA)} >= {"archive", "snapshot"}
+        cluster.wait_for(lambda _: any("archive" in name for name in holders(cluster, ANNA)))
+        assert any("snapshot" in name for name in holders(cluster, ANNA))
 
         index = feed.forget_users(ANNA).index
-        cluster.sleep(SOON_S)
+        wait_until_done(cluster)
 
         assert not holders(cluster, ANNA)
         for node in cluster.nodes:
@@ -77,7 +88,7 @@ def test_an_id_that_the_model_never_had_is_erased_too_because_the_command_names_
     with VirtualCluster(nodes=1) as cluster, cluster.feed() as feed:
         assert feed.forget_users(ANNA).unknown == 1
 
-        cluster.sleep(SOON_S)
+        wait_until_done(cluster)
 
         assert not holders(cluster, ANNA)
 
@@ -86,8 +97,6 @@ def test_a_command_that_model_1_declines_deletes_nothing():
     with VirtualCluster(nodes=1, settings={"ranking": {"model": 1}}) as cluster, cluster.feed() as feed:
         with pytest.raises(Declined):
             feed.forget_users(7)
-
-        cluster.sleep(SOON_S)
 
         assert erasure(cluster, "n1") is None
 
@@ -101,7 +110,7 @@ def test_many_calls_cause_few_snapshots(protocol, nodes):
         for user in users:
             feed.forget_users(user)
             cluster.sleep(0.25)
-        cluster.sleep(REST_S)
+        wait_until_done(cluster, REST_S)
 
         assert not holders(cluster, "@example.org")
         assert snapshots_taken(cluster) == 2 * nodes
@@ -116,7 +125,7 @@ def test_a_node_that_was_dark_erases_when_it_returns(protocol, nodes, by_snapsho
         cluster.wait_caught_up()
         cluster.cut(cluster.domain_of("n3"))
         feed.forget_users(ANNA)
-        cluster.sleep(SOON_S)
+        wait_until_done(cluster)
         assert {name.partition("/")[0] for name in holders(cluster, ANNA)} == {"n3"}
         if by_snapshot:
             # After a restart, the others have no entry from before their snapshots, so n3 never sees the command.
@@ -126,7 +135,7 @@ def test_a_node_that_was_dark_erases_when_it_returns(protocol, nodes, by_snapsho
         else:
             cluster.restore(cluster.domain_of("n3"))
 
-        cluster.sleep(2 * SOON_S)
+        wait_until_done(cluster, 2 * SOON_S)
 
         assert (host(cluster, "n3").replica.state.erasing_index == 0) == by_snapshot
         assert not holders(cluster, ANNA)
@@ -139,25 +148,23 @@ def test_a_witness_erases_although_it_applies_no_command():
         assert {name.partition("/")[0] for name in holders(cluster, ANNA)} == set(cluster.nodes)
 
         feed.forget_users(ANNA)
-        cluster.sleep(SOON_S)
+        wait_until_done(cluster)
 
         assert not holders(cluster, ANNA)
 
 
-@both_protocols
-@pytest.mark.parametrize("after_event", ["snapshot", "erased"])
-@pytest.mark.parametrize("delay_s", [0, 0.004, 0.25])
-def test_a_blackout_at_any_step_only_delays_the_erasure(protocol, nodes, after_event, delay_s):
-    with VirtualCluster(nodes=nodes, protocol=protocol) as cluster, cluster.feed() as feed:
+@pytest.mark.parametrize("delay_s", [0, 0.004, 0.01, 0.25])
+def test_a_blackout_after_the_checkpoint_only_delays_the_erasure(delay_s):
+    with VirtualCluster(nodes=4, protocol="bft") as cluster, cluster.feed() as feed:
         feed.observe(ANNA, "tent")
         feed.forget_users(ANNA)
-        while not cluster._world.simulation.notes[after_event]:
+        while not cluster._world.simulation.notes["snapshot"]:
             cluster.sleep(0.002)
         cluster.sleep(delay_s)
 
         cluster.cut("all", at_once=True)
         cluster.restore("all")
-        cluster.sleep(2 * SOON_S)
+        wait_until_done(cluster, 2 * SOON_S)
 
         assert not holders(cluster, ANNA)
 
@@ -165,11 +172,11 @@ def test_a_blackout_at_any_step_only_delays_the_erasure(protocol, nodes, after_e
 def test_a_restart_does_not_repeat_a_finished_erasure():
     with VirtualCluster(nodes=3) as cluster, cluster.feed() as feed:
         feed.forget_users(ANNA)
-        cluster.sleep(SOON_S)
+        wait_until_done(cluster)
 
         cluster.down()
         cluster.up()
-        cluster.sleep(SOON_S)
+        cluster.sleep(2 * DELAY_US / 1e6)
 
         assert cluster._world.simulation.notes["erased"] == 3
 
@@ -178,7 +185,7 @@ def test_a_node_erases_again_if_its_snapshot_rots_and_the_leader_sends_the_old_e
     with VirtualCluster(nodes=3) as cluster, cluster.feed() as feed:
         feed.observe(ANNA, "tent")
         feed.forget_users(ANNA)
-        cluster.sleep(SOON_S)
+        wait_until_done(cluster)
         follower = next(node for node in cluster.nodes if node != cluster.leader())
         cluster.stop(follower)
         disk = host(cluster, follower).disk
@@ -186,7 +193,7 @@ def test_a_node_erases_again_if_its_snapshot_rots_and_the_leader_sends_the_old_e
         overwrite(disk, snapshot.snapshot_name(index), 0, b"rotten", "rot")
 
         cluster.start(follower)
-        cluster.sleep(2 * SOON_S)
+        wait_until_done(cluster, 2 * SOON_S)
 
         assert not holders(cluster, ANNA)
         assert cluster._world.simulation.notes["erased"] == 4

@@ -1,9 +1,11 @@
 """Tests that the log of a plugin protocol is read from what its nodes have applied."""
 
+from contextlib import closing
 from pathlib import Path
 
 from consensus.core import encode_entry
 from node.io.disk.file_disk import FileDisk
+from node.io.server import applied_log
 from node.io.server.applied_log import AppliedLog
 from node.storage.journal import Journal
 from node.storage.segment import Identity
@@ -55,6 +57,21 @@ def test_a_snapshot_of_another_node_may_replace_entries_and_a_torn_last_entry_is
     report = audit_folders({"n1": late, "n2": node(tmp_path / "n2", log)}, SOURCE)
     assert report.passed
     assert (report.agreed_index, report.nodes["n1"].gaps) == (8, [(3, 5)])
+
+
+def test_a_trimmed_record_has_exactly_the_later_entries_of_all_processes(tmp_path: Path) -> None:
+    entries = [entry(index) for index in range(1, 9)]
+    folder = node(tmp_path / "n1", entries[:2], entries[2:5])
+    log = AppliedLog(folder)
+    log.add(entries[5])
+
+    log.drop_up_to(3)
+    log.add(entries[6])
+    log.close()
+    with closing(AppliedLog(folder)) as restarted:
+        restarted.add(entries[7])
+
+    assert [one for _, one in applied_log.read(folder)] == entries[3:]
 
 
 def test_a_folder_without_a_record_of_applied_entries_cannot_be_audited(tmp_path: Path) -> None:

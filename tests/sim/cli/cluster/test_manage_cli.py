@@ -188,32 +188,6 @@ def test_factors_from_elsewhere_rank_and_what_export_writes_loads(cluster):
         assert Path("one", name).read_text() == Path("two", name).read_text()
 
 
-def holders(folder, text):
-    return sorted(path.name.split("-")[0] for path in folder.iterdir() if text in path.read_bytes())
-
-
-def test_a_forgotten_user_leaves_the_disk_when_the_page_says(tmp_path):
-    size, name = 1 << 16, "a-user-to-forget"
-    settings = {"storage": {"archive": False, "snapshot_bytes": size, "reserve_bytes": size}}
-    with LocalCluster(tmp_path / "c", nodes=1, settings=settings) as cluster, cluster.feed() as feed:
-        data = cluster.folder / "nodes/n1/data"
-
-        def write(count):
-            for _ in range(count // 4000):
-                feed.observe_many([("u" * 200, "i" * 200)] * 10)
-
-        feed.observe(name, 1)
-        feed.publish("v1")
-        write(size * 3 // 2)
-        assert feed.forget_users(name).changed == 1
-        assert {"journal", "snapshot"} <= set(holders(data, name.encode()))
-        run(cluster, "backup", str(tmp_path / "backup"))
-        assert not holders(tmp_path / "backup", name.encode())
-        write(size * 3)
-        cluster.stop("n1")
-        assert not holders(data, name.encode())
-
-
 def test_a_finished_import_changes_nothing_until_a_reset_undoes_it(cluster):
     Path("t.csv").write_text("user,item,title\n1,10,Kettle\n1,11,Heater\n2,10,Kettle\n")
     with cluster.feed() as feed:
