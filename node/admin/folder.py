@@ -16,7 +16,7 @@ from typing import Any, Final
 from consensus.hashing import BLAKE3, SHA256
 from node.admin.errors import FAILED, ClusterError
 from node.disk import DiskError
-from node.io import documents
+from node.io import documents, private_files
 from node.io.config import file as config_file
 from node.io.config.config import RAFT, ConfigError, Member
 from node.io.disk.durability_marks import overwrite
@@ -36,8 +36,6 @@ CONFIG: Final = "config.toml"
 SIGNING_KEY: Final = "signing.pem"
 BATTERY: Final = "on-battery"
 """This file exists in a node's folder while the node runs on battery."""
-PRIVATE: Final = 0o700
-"""Permissions of a cluster's folder."""
 LOOPBACK: Final = ("127.0.0.1", "localhost")
 SETTINGS: Final = ("timing", "limits", "storage", "serving", "log", "ranking", "first_state")
 """The tables of config.toml that are the same at all nodes. A local cluster has them in its cluster.toml."""
@@ -75,6 +73,12 @@ class ClusterFolder:
         removed = [owner.removeprefix("node/") for owner in revoked if owner.startswith("node/")]
         known = [*node_names(self.folder), *removed, *members]
         return f"n{max(int(name[1:]) for name in known if name[1:].isdigit()) + 1}"
+
+    def create_folders(self) -> None:
+        """Make the folders for keys and data private, because the folder around them may be one that the user shares. Raises
+        OSError."""
+        for folder in (self.authority, self.folder / "nodes", self.folder / "clients"):
+            folder.mkdir(private_files.FOLDER_MODE)
 
     def create_certificates(self, nodes: Mapping[str, Sequence[str]], clients: Sequence[str]) -> None:
         """Create the authority, and certificates that expire on different days. `nodes`: node -> the names and addresses that

@@ -8,13 +8,12 @@ import contextlib
 import errno
 import os
 import shutil
-import stat
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from node import system
-from node.io import fork
+from node.io import fork, private_files
 from node.io.file_lookup import exists, is_dir, is_file, is_symlink
 from node.system import sync_folder as sync_folder
 
@@ -123,12 +122,12 @@ def sync_tree(folder: Path) -> None:
 
 
 @contextlib.contextmanager
-def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> Iterator[Path]:
+def new_folder(target: Path, *, last: str | None = None, mode: int = private_files.FOLDER_MODE) -> Iterator[Path]:
     """Provide a hidden folder to fill. At the end of the `with` block it becomes `target`, durably. After an exception or a kill,
     `target` is as it was, and the next call removes the remains. The hidden folder's path must not be written into a file.
 
-    `target` must be vacant (`is_vacant`). If it is a link, the link stays. `mode` limits its permissions, unless it
-    belongs to another user.
+    `target` must be vacant (`is_vacant`). If it is a link, the link stays. If it exists, it keeps its permissions, so the
+    caller must make private what it puts there. Otherwise it gets `mode`.
 
     Some folders cannot be replaced, such as a mount point or the current folder. Their new content is moved in name by name, and
     `last` only when the others are durable. So name the file or folder without which readers refuse the whole.
@@ -149,12 +148,9 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
             _require_vacant(target)  # another process may have finished meanwhile
             if exists(target) and not in_place:
                 shutil.copystat(target, unfinished)
-                _limit_permissions(unfinished, mode)
             yield unfinished
             sync_tree(unfinished)
             if in_place:
-                with contextlib.suppress(OSError):  # it may belong to another user, or its file system may have no permissions
-                    _limit_permissions(target, mode)
                 _list_moves(unfinished, last)
                 _move_up(unfinished)
             else:
@@ -164,10 +160,6 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
                 _discard(unfinished)
             raise
     sync_path(target if in_place else target.parent)  # the parent of a volume need not be readable
-
-
-def _limit_permissions(folder: Path, mode: int) -> None:
-    folder.chmod(stat.S_IMODE(folder.stat().st_mode) & (mode | stat.S_ISGID | stat.S_ISVTX))
 
 
 def remove_folder(folder: Path) -> None:
@@ -305,14 +297,17 @@ def _discard(unfinished: Path) -> None:
 
 
 @contextlib.contextmanager
-def new_files(target: Path, *, last: str | None = None) -> Iterator[Path]:
+def new_files(target: Path, *, last: str | None = None, mode: int = private_files.FOLDER_MODE) -> Iterator[Path]:
     """Provide a hidden folder to fill with files. At the end of the `with` block they replace those of the same names in
     `target`, durably. If `target` is vacant, this is `new_folder`. Raises OSError.
 
     No old file is touched before all new ones are durable. While they are being renamed, the file `last` is absent and
     `is_half_replaced` is true. If a kill interrupts that, the next call finishes it first."""
     if is_vacant(target):
-        with new_folder(target, last=last) as unfinished:
+        is_new = not exists(target)
+        with new_folder(target, last=last, mode=mode) as unfinished:
+            if is_new:
+                private_files.give_to_sudo_caller(unfinished)
             yield unfinished
         return
     target.mkdir(exist_ok=True)  # for its error, if this is a file
@@ -321,7 +316,7 @@ def new_files(target: Path, *, last: str | None = None) -> Iterator[Path]:
         if exists(earlier):
             with _claimed(earlier, target):
                 _move_up(earlier)
-    unfinished.mkdir()
+    unfinished.mkdir(mode)
     with _claimed(unfinished, target):
         try:
             yield unfinished

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable
 from typing import IO, Any, Final
 
+from node.io import private_files
 from node.io.config.config import Log
 
 
@@ -46,10 +47,15 @@ class _Stream:
             self._stream.flush()
 
 
+def _open_log(path: str, flags: int) -> int:
+    # A file that exists keeps its mode: the operator or logrotate may have made it for a collector of logs to read.
+    return os.open(path, flags, private_files.FILE_MODE)
+
+
 def set_up_logging(settings: Log) -> Callable[[], None]:
     """Configure logging for the whole process. Returns a function that opens the log file again, if there is one, after it was
     renamed for rotation. Both raise OSError if the file cannot be opened."""
-    stream = settings.file.open("a", encoding="utf-8") if settings.file else sys.stderr
+    stream = open(settings.file, "a", encoding="utf-8", opener=_open_log) if settings.file else sys.stderr  # noqa: SIM115
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,
@@ -64,7 +70,7 @@ def set_up_logging(settings: Log) -> Callable[[], None]:
 
     def reopen() -> None:
         if settings.file:
-            with settings.file.open("ab") as fresh:
+            with open(settings.file, "ab", opener=_open_log) as fresh:
                 os.dup2(fresh.fileno(), stream.fileno(), inheritable=False)  # atomic, so other threads may be writing
 
     return reopen

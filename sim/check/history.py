@@ -13,6 +13,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
+from node.io import private_files
+
 OPS: Final = ("write", "query", "open")
 OUTCOMES: Final = ("ok", "refused", "unknown", "failed")
 CONSISTENCIES: Final = ("any", "bounded", "linearizable")
@@ -221,7 +223,7 @@ class HistoryWriter:
 
     def __init__(self, path: Path, bundle: int = 1024) -> None:
         """Create `path` or replace its content. `bundle`: number of operations that are written together. Raises OSError."""
-        self._file = path.open("w", encoding="ascii", newline="\n")
+        self._file = open(path, "w", encoding="ascii", newline="\n", opener=private_files.opener)  # noqa: SIM115
         self._bundle = bundle
         self._buffer: list[Operation] = []
         self.count = 0

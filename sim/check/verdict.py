@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Annotated, Any, Final, NotRequired, TypedDict
 
+from node.io import private_files
 from node.io.schema import Number, Share, Whole
 from node.wording import counted
 from sim.check.assertable import Assertable
@@ -337,7 +338,7 @@ def is_empty(check: CheckJson) -> bool:
 def write_verdict(verdict: RunVerdict, folder: Path) -> Path:
     """Write `verdict.json` into a run's folder. Raises OSError."""
     path = folder / "verdict.json"
-    path.write_text(json.dumps(verdict, indent=2) + "\n", encoding="utf-8")
+    private_files.write_text(path, json.dumps(verdict, indent=2) + "\n")
     return path
 
 

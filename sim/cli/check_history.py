@@ -23,6 +23,7 @@ from rich.text import Text
 
 from node.admin.console import Console
 from node.admin.tables.source import listed
+from node.io import private_files
 from node.io.terminal import echo
 from node.wording import counted, plural
 from sim import invocation
@@ -286,7 +287,7 @@ def main(
         if picture is not None:
             try:
                 title = f"{printable(loaded.source)}: {verdict.outcome.value}"
-                picture.write_text(page(loaded.ops, verdict, title), encoding="utf-8")
+                private_files.write_text(picture, page(loaded.ops, verdict, title))
             except OSError as error:
                 raise FormatError(f"cannot write the picture {picture}: {error.strerror or error}") from None
     except FormatError as error:

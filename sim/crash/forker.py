@@ -12,6 +12,7 @@ from multiprocessing.reduction import recv_handle, send_handle
 from pathlib import Path
 from typing import Final
 
+from node.io import private_files
 from sim.installation import module_command
 from sim.local.process import die_with
 
@@ -24,7 +25,7 @@ class Forker:
 
     def __init__(self, log: Path) -> None:
         self._orders, theirs = Pipe()
-        with theirs, open(log, "ab") as output:
+        with theirs, open(log, "ab", opener=private_files.opener) as output:
             command = [*module_command("sim.crash"), str(theirs.fileno()), str(os.getpid())]
             self._process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, pass_fds=[theirs.fileno()],

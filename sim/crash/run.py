@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, Literal
 
+from node.io import private_files
 from node.io.durable_file import is_vacant
 from node.plain import plain
 from sim.crash.choose.numbering import MAX_DRAWN
@@ -184,7 +185,7 @@ def _with_advice(result: CrashResult, test: CrashTest, words: Sequence[object], 
 
 
 def _save(result: CrashResult) -> None:
-    (result.folder / RESULT).write_text(result.as_json() + "\n")
+    private_files.write_text(result.folder / RESULT, result.as_json() + "\n")
 
 
 def _new_file_system(name: str | None, options: str | None, size_mib: int) -> FileSystem:
@@ -247,13 +248,13 @@ def _make_folder(out: str | Path | None, label: str) -> Path:
     folder = first = Path(out or f"runs/{time.strftime('%Y%m%d-%H%M%S')}-{label}")
     try:
         if out:
-            folder.mkdir(parents=True, exist_ok=True)
+            private_files.make_folder(folder)
             if not is_vacant(folder):
                 raise CrashTestError(f"{folder} is not empty; give another --out")
             return folder
         for number in range(2, 1000):
             with contextlib.suppress(FileExistsError):
-                folder.mkdir(parents=True)
+                private_files.make_folder(folder, exist_ok=False)
                 return folder
             folder = first.with_name(f"{first.name}-{number}")
         raise FileExistsError(first)

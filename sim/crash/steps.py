@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from node.formats import NewerFormat
+from node.io import private_files
 from sim.crash.choose.numbering import Chooser
 from sim.crash.choose.priority import Favoured
 from sim.crash.cut.job import TryCuts
@@ -147,7 +148,7 @@ class CrashTest:
 
     def record(self, folder: Path, write_back: bool, first_cut: int, cut_step: int) -> RecordedRun:
         self.progress(f"recording {self.subject.name}{' again, with write-back' * write_back}")
-        folder.mkdir(exist_ok=True)
+        private_files.make_folder(folder)
         job = Record(
             subject=self.subject,
             folder=folder.absolute(),

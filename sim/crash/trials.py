@@ -7,6 +7,7 @@ from dataclasses import replace
 from statistics import mean
 from typing import Final
 
+from node.io import private_files
 from sim.crash.choose.priority import Favoured
 from sim.crash.explain.advice import Trial, find_advice
 from sim.crash.record.added_syncs import Proposal
@@ -58,7 +59,7 @@ def _trial(test: CrashTest, places: Sequence[HazardPlace], write_back: bool, dea
         deadline=deadline,
     )
     cuts = _cuts_per_run(test, deadline)
-    folder.mkdir()
+    private_files.make_folder(folder, exist_ok=False)
     try:
         if not places:
             trial.record(folder, write_back=False, first_cut=1, cut_step=1)

@@ -14,6 +14,7 @@ from typing import Any, Final, TextIO
 
 import trio
 
+from node.io import private_files
 from node.io.client.types import Event, EventHook
 from node.io.config import plugins
 from node.io.config.abilities import abilities_of
@@ -198,7 +199,7 @@ class Drill[AnyWorld: DrillWorld](ABC):
     async def _main(self) -> None:
         cluster = self.cluster
         await self._move_to_regions()
-        metrics = (self.folder / "metrics.jsonl").open("w", encoding="utf-8", buffering=1 << 16)
+        metrics = open(self.folder / "metrics.jsonl", "w", encoding="utf-8", buffering=1 << 16, opener=private_files.opener)  # noqa: SIM115
         with metrics, HistoryWriter(self.folder / "history.jsonl") as history:
 
             def write_row(values: dict[str, Any]) -> None:
@@ -412,7 +413,7 @@ class Drill[AnyWorld: DrillWorld](ABC):
             **more,
         }
         Quorum(facts, self.scenario, repairs="system" not in facts).record_progress()
-        (self.folder / "run.json").write_text(json.dumps(facts, indent=2) + "\n", encoding="utf-8")
+        private_files.write_text(self.folder / "run.json", json.dumps(facts, indent=2) + "\n")
 
     # What depends on the program that the nodes run
 

@@ -14,6 +14,7 @@ from typing import Any, Final, Literal
 
 from node import ranking
 from node.admin.errors import ClusterError
+from node.io import private_files
 from node.io.client.types import ClientError
 from node.io.durable_file import is_vacant
 from node.ranking.answering.ranker import SKETCHED_ITEMS
@@ -430,9 +431,9 @@ def make_folder(out: Path | None, label: str, files: Mapping[str, str]) -> Path:
     try:
         if not is_vacant(folder):
             raise ScenarioError(f"{folder} is not {'empty' if folder.is_dir() else 'a directory'}; give another --out")
-        folder.mkdir(parents=True, exist_ok=True)
+        private_files.make_folder(folder)
         for name, text in files.items():
-            (folder / name).write_text(text, encoding="utf-8")
+            private_files.write_text(folder / name, text)
     except OSError as error:
         why = (error.strerror or str(error)).lower()
         raise ScenarioError(f"{folder} cannot hold the results: {why}; give another --out") from None

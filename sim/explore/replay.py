@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from node.io import private_files
 from node.wording import counted
 from sim import invocation
 from sim.check.history import encode_operation
@@ -114,19 +115,19 @@ def replay(request: Request, plan: Plan, command: str) -> TracedRun:
 def write(folder: Path, run: TracedRun, more: Sequence[str] = ()) -> Path:
     """Write all results of a run to a folder. Returns the path of the report, or of the plan if there is no world. `more`:
     additional lines for `plan.txt`. Raises OSError."""
-    folder.mkdir(parents=True, exist_ok=True)
+    private_files.make_folder(folder)
     plan = run.result.plan
-    (folder / "plan.json").write_text(plans.dumps(plan) + "\n", encoding="utf-8")
-    (folder / "result.json").write_text(json.dumps(run.as_json(), indent=1) + "\n", encoding="utf-8")
+    private_files.write_text(folder / "plan.json", plans.dumps(plan) + "\n")
+    private_files.write_text(folder / "result.json", json.dumps(run.as_json(), indent=1) + "\n")
     text = [*more, *describe_plan(plan), *verdict_lines(run.result), run.command]
-    (folder / "plan.txt").write_text("\n".join(text) + "\n", encoding="utf-8")
+    private_files.write_text(folder / "plan.txt", "\n".join(text) + "\n")
     if run.world is None and plan.walk is None:
         return folder / "plan.json"
     facts = run.facts()
     history = run.world.history if run.world else []
-    with (folder / "history.jsonl").open("w", encoding="utf-8", newline="\n") as file:
+    with open(folder / "history.jsonl", "w", encoding="utf-8", newline="\n", opener=private_files.opener) as file:
         file.writelines(encode_operation(operation) + "\n" for operation in history)
-    with (folder / "trace.txt").open("w", encoding="utf-8", newline="\n") as file:
+    with open(folder / "trace.txt", "w", encoding="utf-8", newline="\n", opener=private_files.opener) as file:
         file.writelines(line + "\n" for line in terminal.lines(run.trace, facts))
     perfetto.write(folder / "trace.json.gz", run.trace, history, facts, plan.schedule)
     return lanes.render(folder / "report.html", run.trace, history, plan.schedule, facts)

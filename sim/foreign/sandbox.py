@@ -18,6 +18,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, Protocol, Self
 
+from node.io import private_files
 from sim.foreign import janitor
 from sim.installation import ROOT
 from sim.local.process import TAIL_LINES, tail
@@ -39,8 +40,7 @@ def user() -> tuple[int, int]:
     own = os.geteuid(), os.getegid()
     if own[0] != 0:
         return own
-    uid, gid = (os.environ.get(name, "") for name in ("SUDO_UID", "SUDO_GID"))
-    wanted = (int(uid), int(gid)) if uid.isdecimal() and gid.isdecimal() and int(uid) else (NOBODY, NOBODY)
+    wanted = private_files.sudo_caller() or (NOBODY, NOBODY)
     with contextlib.suppress(FileNotFoundError):
         ranges = [[int(word) for word in line.split()] for line in Path("/proc/self/uid_map").read_text("ascii").splitlines()]
         if not any(first <= wanted[0] < first + count for first, _, count in ranges):
@@ -156,7 +156,7 @@ class Program:
         self._code = -signal.SIGKILL.value
         self._socket, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         try:
-            with theirs, log.open("a+b") as output:
+            with theirs, open(log, "a+b", opener=private_files.opener) as output:
                 self._log_start = output.tell()
                 self._keeper = subprocess.Popen(
                     [*janitor.bare_python("sim.foreign.keeper"), str(theirs.fileno()), str(os.getpid())],

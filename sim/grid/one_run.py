@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from node.admin.errors import ClusterError
+from node.io import private_files
 from node.storage import journal, snapshot
 from sim import invocation
 from sim.check.history import HistoryError
@@ -59,6 +60,7 @@ def task_of(cell: Cell, seed: int, options: DrillOptions, grid: Path, system_nam
 def carry_out(task: Task) -> str:
     """Run a drill. Returns why that was not possible, or an empty text."""
     try:
+        private_files.make_folder(task.folder.parent)
         if task.options.system is None:
             _drill(task)
         else:
@@ -99,6 +101,8 @@ def carry_out_remotely(task: Task) -> tuple[str, bytes]:
 
 def unpack(task: Task, packed: bytes) -> None:
     """Write the folder that a worker has sent."""
+    private_files.make_folder(task.folder.parent)
+    private_files.make_folder(task.folder)
     with zipfile.ZipFile(io.BytesIO(packed)) as archive:
         archive.extractall(task.folder)
 

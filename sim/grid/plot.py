@@ -62,7 +62,7 @@ def draw(result: GridResult, event: str, to: Path) -> None:
     height = 0.8 + 1.25 * len(PANELS) + 0.17 * len(series.lines) / legend_columns
     caption = f"{_subject(result)} {series.explanation([*row for row in panels])}"
 
-    with plots.plotting(to, WIDTH_INCHES, height, caption) as canvas:
+    with plots.plotting(to, WIDTH_INCHES, height, caption, private=True) as canvas:
         grid = canvas.subplots(len(PANELS), len(phases), sharex=True, sharey="row", squeeze=False)
         for row, of_row in zip(grid, panels, strict=True):
             drawn = [*series.draw(axes, panel) for axes, panel in zip(row, of_row, strict=True)]
@@ -96,7 +96,8 @@ def draw_single(result: GridResult, panels: Sequence[Panel], to: Path) -> None:
 
     for kind in FORMATS:
         # A paper has its own caption. Only what the marks mean is said here.
-        with plots.plotting(to / f"{file_stem(panels)}.{kind}", width, height, series.explanation(panels)) as canvas:
+        path = to / f"{file_stem(panels)}.{kind}"
+        with plots.plotting(path, width, height, series.explanation(panels), private=True) as canvas:
             column = canvas.subplots(len(panels), sharex=True, squeeze=False)[:, 0]
             for axes, panel in zip(column, panels, strict=True):
                 drawn = series.draw(axes, panel)

@@ -9,6 +9,7 @@ from typing import Any, Final, get_type_hints
 
 from node.admin.tables import table_files
 from node.admin.tables.table_files import TableWriter
+from node.io import private_files
 from sim.bench.statistics import mean_interval
 from sim.check.assertable import Assertable
 from sim.check.reasons import Reason
@@ -307,7 +308,7 @@ def write_tables(result: GridResult, to: Path, formats: Sequence[str]) -> None:
 
 def _write(rows: Sequence[Mapping[str, Any]], columns: Mapping[str, Any], stem: Path, formats: Sequence[str]) -> None:
     if JSON in formats:
-        stem.with_suffix(".json").write_text(json.dumps(rows) + "\n", encoding="utf-8")
+        private_files.write_text(stem.with_suffix(".json"), json.dumps(rows) + "\n")
     if paths := [stem.with_suffix(f".{kind}") for kind in formats if kind != JSON]:
         row_type: type[Any] = make_dataclass("Row", columns.items())
         with TableWriter(row_type, paths) as table:

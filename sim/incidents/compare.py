@@ -13,6 +13,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import Final
 
+from node.io import private_files
 from node.ranking import queries
 from node.settings import COLD
 from sim import invocation
@@ -135,7 +136,7 @@ def run_one(
     load after the last return of power. `watcher` is called with the state of the run, several times a second. `off`: protections
     to switch off. All files of the run go to `folder`. Raises the exceptions of `sim.drill.run`."""
     scenario = scenario_of(incident, configuration, after_s, off)
-    folder.mkdir(parents=True, exist_ok=True)
+    private_files.make_folder(folder)
     stream = training_data(incident, seed, after_s)
     command = f"{invocation.command('drill')} incidents {invocation.quote(incident.asked)} --seed {seed} --world {world}"
     verdict = drills.run(scenario, seed, folder, world=world, stream=stream, command=command, watcher=watcher)
@@ -211,6 +212,7 @@ def compare(
     after_s: float = AFTER_S,
 ) -> list[Outcome]:
     """Run the four configurations one after the other, and write `comparison.json`. Raises the exceptions of `run_one`."""
+    private_files.make_folder(folder)
     outcomes = []
     for configuration in CONFIGURATIONS:
 
@@ -248,7 +250,7 @@ def write(folder: Path, incident: Incident, outcomes: Sequence[Outcome], seed: i
         "configurations": [dataclasses.asdict(outcome) for outcome in outcomes],
     }
     path = folder / COMPARISON
-    path.write_text(json.dumps(table, indent=1) + "\n", encoding="utf-8")
+    private_files.write_text(path, json.dumps(table, indent=1) + "\n")
     return path
 
 
@@ -271,6 +273,8 @@ def compare_all(
     """Simulate several incidents in `jobs` processes, and write a `comparison.json` for each. `on_outcome` is called after each
     run. Returns name of the incident -> outcomes, in the order of `CONFIGURATIONS`. They depend on the seed, not on the number
     of processes."""
+    for incident in incidents:
+        private_files.make_folder(folder / incident.name)
     tasks = [
         (incident, configuration, seed, folder / incident.name / slug(configuration), after_s)
         # Configurations without protections take longest, so they start first.

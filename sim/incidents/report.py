@@ -11,6 +11,7 @@ from markdown_it import MarkdownIt
 from markupsafe import Markup
 
 from node import escape
+from node.io import private_files
 from sim.check.run.goodput import WELL
 from sim.incidents import charts
 from sim.incidents.compare import OLD_S, Outcome
@@ -79,7 +80,7 @@ def write_page(folder: Path, incident: Incident, outcomes: Sequence[Outcome], co
     """Write the comparison of the configurations as an HTML page, and its charts also as a picture. Returns the page's path."""
     # Side by side, two charts differ only in the protections.
     ordered = sorted(outcomes, key=lambda one: (one.layout == SEPARATE, one.protected))
-    (folder / PICTURE).write_text(charts.all_charts(ordered), encoding="utf-8")
+    private_files.write_text(folder / PICTURE, charts.all_charts(ordered))
 
     page = _page(
         simulated.titled(incident.title, is_simulated),
@@ -96,7 +97,7 @@ def write_page(folder: Path, incident: Incident, outcomes: Sequence[Outcome], co
         lesson=incident.lesson,
         command=command,
     )
-    (folder / PAGE).write_text(page, encoding="utf-8")
+    private_files.write_text(folder / PAGE, page)
     return folder / PAGE
 
 
@@ -180,9 +181,9 @@ def write_post_mortem(
         lines += [f"## {heading}", "", *body, ""]
     text = "\n".join([*lines, f"Created by {escape.markdown_code(command)}.", ""])
     place = folder / POST_MORTEM
-    place.write_text(text, encoding="utf-8")
+    private_files.write_text(place, text)
     body = MarkdownIt("commonmark", {"html": False}).enable("table").render(text)
-    place.with_suffix(".html").write_text(_page(simulated.titled(incident.title, is_simulated), body), encoding="utf-8")
+    private_files.write_text(place.with_suffix(".html"), _page(simulated.titled(incident.title, is_simulated), body))
     return place
 
 

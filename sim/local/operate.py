@@ -21,6 +21,7 @@ from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.known_committees import folders_of_others
 from node.admin.statuses import ask_statuses
 from node.formats import NewerFormat
+from node.io import private_files
 from node.io.client.client import Client
 from node.io.client.file import ClusterAddress
 from node.io.client.types import ClientError, NodeUnavailable
@@ -282,7 +283,7 @@ async def follow(folder: Path, node: str | None, count: int, show: Callable[[str
     with contextlib.ExitStack() as stack:
         for place in [cluster.node(node)] if node else cluster.nodes:
             path = cluster.node_folder(place.id) / "log.jsonl"
-            path.touch()
+            path.touch(private_files.FILE_MODE)
             open_logs[place.id] = stack.enter_context(path.open(encoding="utf-8", errors="replace"))
             last = deque(open_logs[place.id], count + 1)
             part[place.id] = last.pop() if last and not last[-1].endswith("\n") else ""

@@ -15,6 +15,7 @@ from typing import Any, Final, TypedDict
 import trio
 
 from node import system
+from node.io import private_files
 from sim.json_lines import NewLines
 
 _PR_SET_PDEATHSIG: Final = 1
@@ -67,7 +68,7 @@ class NodeProcess:
 
     def __init__(self, command: Sequence[str], log: Path) -> None:
         """Start the process. Raises OSError if the program or the log cannot be opened."""
-        with log.open("ab") as output:
+        with open(log, "ab", opener=private_files.opener) as output:
             self.log = log
             self.log_start = output.tell()  # the bytes before this are from earlier processes of the node
             self.started_at = now_us()

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from node.io import private_files
 from sim.check.run.stalls import SAMPLE_US, STALLS_FILE, STANDSTILL_US, Sample
 from sim.local.process import now_us
 
@@ -128,7 +129,7 @@ class StallMeter:
     async def run(self, folder: Path) -> None:
         """Take samples until cancelled, and write them to the run's folder. Raises OSError."""
         with (
-            (folder / STALLS_FILE).open("w", encoding="utf-8") as file,
+            open(folder / STALLS_FILE, "w", encoding="utf-8", opener=private_files.opener) as file,
             contextlib.closing(self._nodes),
             contextlib.closing(self._relay),
             contextlib.closing(self._drill),

@@ -16,7 +16,7 @@ def draw(evaluation: Evaluation, data: str, to: Path) -> None:
         f'"Recently popular" counts the last {evaluation.recent_window:,} interactions.'
     )
     colours = ["0.65" if score.name in BASELINES else plots.colour(0) for score in scores]
-    with plots.plotting(to, 6.5, 0.9 + 0.3 * len(scores), caption) as canvas:
+    with plots.plotting(to, 6.5, 0.9 + 0.3 * len(scores), caption, private=True) as canvas:
         panels = {"NDCG@10": [score.ndcg_at_10 for score in scores], "hit rate (HR@10)": [score.hr_at_10 for score in scores]}
         for axes, (title, figures) in zip(canvas.subplots(1, 2, sharey=True), panels.items(), strict=True):
             axes.barh([score.name for score in scores], [figure.value for figure in figures], color=colours)

@@ -12,6 +12,7 @@ from typing import Any, Final
 import jinja2
 from markupsafe import Markup
 
+from node.io import private_files
 from node.wording import duration
 from sim.check.records import nodes_of
 from sim.check.run.availability import REJOIN_US, rates
@@ -34,7 +35,7 @@ def render(run_folder: Path) -> Path:
     OSError."""
     run = load_run(run_folder)
     path = run_folder / "report.html"
-    path.write_text(page(run), encoding="utf-8")
+    private_files.write_text(path, page(run))
     return path
 
 

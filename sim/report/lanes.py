@@ -16,6 +16,7 @@ from typing import Any, Final
 import jinja2
 from markupsafe import Markup
 
+from node.io import private_files
 from sim.check.history import Operation
 from sim.faults.fault import Fault
 from sim.report.facts import RunFacts, clean, natural, shown_in_page
@@ -54,7 +55,7 @@ def render(
     size_limit: int = MAX_PAGE_BYTES,
 ) -> Path:
     """Write the page and return its path. Raises OSError."""
-    path.write_text(page(trace, history, schedule, facts, size_limit), encoding="utf-8")
+    private_files.write_text(path, page(trace, history, schedule, facts, size_limit))
     return path
 
 

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from node.io import private_files
 from sim.check.history import Operation
 from sim.faults.fault import Fault
 from sim.report.facts import RunFacts, clean, natural
@@ -52,7 +53,7 @@ def write(path: Path, trace: Trace, history: Sequence[Operation], facts: RunFact
     if path.suffix == ".gz":
         # Write no timestamp to the header, so that the same run gives the same bytes.
         text = gzip.compress(text, 6, mtime=0)
-    path.write_bytes(text)
+    private_files.write_bytes(path, text)
     return path
 
 

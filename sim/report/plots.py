@@ -3,7 +3,7 @@ was measured. Timelines need tooltips and two themes, so `sim.report.svg` draws 
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from io import StringIO
+from io import BytesIO, StringIO
 from math import isfinite
 from pathlib import Path
 from textwrap import fill
@@ -15,6 +15,7 @@ lazy from matplotlib.text import Text
 lazy from matplotlib.ticker import LogFormatter, LogFormatterMathtext
 
 from node import escape
+from node.io import private_files
 
 COLOURS: Final = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00")
 """Okabe and Ito's colours. People with any kind of colour vision can tell them apart."""
@@ -37,15 +38,16 @@ _LETTERS_AN_INCH: Final = 23
 
 
 @contextmanager
-def plotting(to: Path | StringIO, width: float, height: float, caption: str = "") -> Iterator[Any]:
-    """Provide an empty matplotlib figure of this size in inches, and `save` it at the end of `with`."""
+def plotting(to: Path | StringIO, width: float, height: float, caption: str = "", *, private: bool = False) -> Iterator[Any]:
+    """Provide an empty matplotlib figure of this size in inches, and `save` it at the end of `with`. `private`: the plot
+    may be made of users' data, so that its file is for its owner alone."""
     with matplotlib.rc_context(rc=STYLE):
         canvas = Figure(figsize=(width, height), layout="constrained")
         yield canvas
-        save(canvas, to, caption)
+        save(canvas, to, caption, private=private)
 
 
-def save(canvas: Any, path: Path | StringIO, caption: str) -> None:
+def save(canvas: Any, path: Path | StringIO, caption: str, *, private: bool = False) -> None:
     """Write a plot with a caption in small print below it: to a file, in the format that its name says, or as SVG text. SVG gets
     no date, so that the same figures give the same file. Raises OSError, and ValueError if the file's type is unknown."""
     for axis in (axis for axes in canvas.axes for axis in (axes.xaxis, axes.yaxis)):
@@ -58,10 +60,14 @@ def save(canvas: Any, path: Path | StringIO, caption: str) -> None:
         text.set_text(escape.lines(text.get_text()))
     if caption:
         canvas.supxlabel(fill(escape.lines(caption), int(_LETTERS_AN_INCH * canvas.get_figwidth())), fontsize=5)
-    if isinstance(path, StringIO) or path.suffix == ".svg":
-        canvas.savefig(path, format="svg", metadata={"Date": None})
+    kind = "svg" if isinstance(path, StringIO) else path.suffix.removeprefix(".")
+    options = {"metadata": {"Date": None}} if kind == "svg" else {}
+    if private and isinstance(path, Path):
+        picture = BytesIO()
+        canvas.savefig(picture, format=kind, **options)
+        private_files.write_bytes(path, picture.getvalue())
     else:
-        canvas.savefig(path)
+        canvas.savefig(path, format=kind or None, **options)
 
 
 def colour(number: int) -> str:

@@ -16,6 +16,7 @@ from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.members import leadership
 from node.admin.members.changes import WAIT_SECONDS as CHANGE_SECONDS
 from node.admin.members.member_changes import Progress
+from node.io import private_files
 from node.io.client.sync import SyncClient
 from node.io.client.sync_feed import SyncFeed
 from node.io.client.types import Settings
@@ -259,6 +260,7 @@ class VirtualCluster(ScriptedCluster):
         self._running, self._closed = False, True
         self._stepper.close()
         if self._given_folder is not None:
+            private_files.make_folder(self._given_folder)
             self.draw(self._given_folder / PICTURE)
             with HistoryWriter(self._given_folder / HISTORY) as writer:
                 for operation in self.history:

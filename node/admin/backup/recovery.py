@@ -15,6 +15,7 @@ from node.admin.deployment import operators, review, systemd
 from node.admin.deployment.files import OPERATOR, Deployment
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import ClusterFolder, node_names
+from node.io import private_files
 from node.io.config.config import BFT, Member
 from node.io.security import certificates
 from node.ranking.commands import RULES_KEY
@@ -139,7 +140,7 @@ def add_first_state(found: Survey, cluster: ClusterFolder) -> None:
         raise ClusterError("the new cluster would have the id of the old one, whose signatures would count in it; make new keys")
     for name in node_names(cluster.folder):  # with several operators, only one's own node
         try:
-            (cluster.node_folder(name) / first_state.FILE).write_bytes(found.first_state)
+            private_files.write_bytes(cluster.node_folder(name) / first_state.FILE, found.first_state)
         except OSError as error:
             raise ClusterError(
                 f"cannot write {first_state.FILE}: {error.strerror or error}; nothing was written", FAILED

@@ -3,7 +3,6 @@
 The state of a local cluster is rebuilt from the nodes' disks. That of a deployed one comes over the network (`download.py`,
 `bft_download.py`)."""
 
-import contextlib
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -23,9 +22,9 @@ from node.admin.backup.source import Source
 from node.admin.backup.surveying import BACKUP_FILE, PLAIN_VERSION, VERSION, survey_disks
 from node.admin.deployment.files import OPERATOR
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import PRIVATE, require_empty
+from node.admin.folder import require_empty
 from node.admin.progress import Watch
-from node.io import documents
+from node.io import documents, private_files
 from node.io.client import file as client_file
 from node.io.config.config import BFT, Timing
 from node.io.durable_file import new_folder
@@ -95,7 +94,7 @@ def _backup_bft(cluster: Source, description: Description, target: Path, taken: 
 
 def _write_backup(target: Path, about: Mapping[str, Any], state: Snapshot | None, files: Mapping[str, bytes]) -> None:
     try:
-        with new_folder(target, last=BACKUP_FILE, mode=PRIVATE) as unfinished:
+        with new_folder(target, last=BACKUP_FILE) as unfinished:
             if state is not None:
                 # `new_folder` has locked its folder, and a disk needs a lock, too.
                 data, name = unfinished / "data", snapshot.snapshot_name(state[0].index)
@@ -104,12 +103,8 @@ def _write_backup(target: Path, about: Mapping[str, Any], state: Snapshot | None
                 (data / name).rename(unfinished / name)
                 data.rmdir()
             for name, contents in files.items():
-                (unfinished / name).write_bytes(contents)
-            (unfinished / BACKUP_FILE).write_text(documents.dump(about), encoding="utf-8")
-            # The folder stays readable for others if it belongs to another user. Some file systems have no permissions.
-            with contextlib.suppress(OSError):
-                for path in unfinished.iterdir():
-                    path.chmod(0o600)
+                private_files.write_bytes(unfinished / name, contents)
+            private_files.write_text(unfinished / BACKUP_FILE, documents.dump(about))
     except OSError as error:
         raise ClusterError(f"{target}: cannot write the backup: {error.strerror or error}", FAILED) from None
 

@@ -37,7 +37,6 @@ from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
     CONFIG,
     DEFAULT_CLIENT,
-    PRIVATE,
     SETTINGS,
     SIGNING_KEY,
     ClusterFolder,
@@ -221,8 +220,10 @@ def write_folder(
     require_empty(plan.folder)
     warnings: list[str] = []
     try:
-        with new_folder(plan.folder, last="clients", mode=PRIVATE) as unfinished:
-            made = add_keys(dataclasses.replace(plan, folder=unfinished))
+        with new_folder(plan.folder, last="clients") as unfinished:
+            made = dataclasses.replace(plan, folder=unfinished)
+            made.create_folders()
+            made = add_keys(made)
             made.certify_all({member.id: platform.hosts(member) for member in made.own_members}, _CLIENTS)
             write_revoked(made.authority / REVOKED, {})
             for member in made.own_members:

@@ -35,7 +35,7 @@ from consensus.bft.roster import Roster, RosterMember
 from node.admin.deployment import files as deployment
 from node.admin.deployment.files import COMMITTEE_FILE, Deployment, Platform
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import PRIVATE, SETTINGS, SIGNING_KEY, require_empty, with_model
+from node.admin.folder import SETTINGS, SIGNING_KEY, require_empty, with_model
 from node.formats import check_version, take_version
 from node.io import documents
 from node.io.config import committees, config
@@ -207,7 +207,7 @@ def create_keys(folder: Path, name: str, domain: str, address: Address) -> Publi
         raise ClusterError(f"--name {name!r}: a member's name must be {_MEMBER_NAME_FORM}")
     require_empty(folder)
     try:
-        with new_folder(folder, last=MEMBER_FILE, mode=PRIVATE) as unfinished:
+        with new_folder(folder, last=MEMBER_FILE) as unfinished:
             key = keys.SigningKey()
             key.save(unfinished / SIGNING_KEY)
             authority = certificates.create_operator_authority(unfinished, name).certificate.read_text(encoding="ascii")

@@ -11,6 +11,7 @@ import numpy as np
 
 from node.admin.progress import Watch
 from node.admin.tables.table_files import TableWriter
+from node.io import private_files
 from node.io.client.client import Client
 from node.io.client.types import QueryResult
 from node.io.durable_file import new_files
@@ -93,7 +94,7 @@ class Exporter:
             "model": self._stats["model"],
             "settings": {"static": [], **self._stats["settings"]},
         }
-        (folder / MODEL_FILE).write_text(json.dumps(facts, indent=2) + "\n", encoding="utf-8")
+        private_files.write_text(folder / MODEL_FILE, json.dumps(facts, indent=2) + "\n")
         return facts
 
     async def _pages(self, table: str) -> AsyncGenerator[TableRows]:

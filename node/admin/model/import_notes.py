@@ -17,6 +17,7 @@ from typing import Final
 
 from node import cache, system
 from node.admin.tables.table import Format
+from node.io import private_files
 
 FILE_NAME: Final = "imports.jsonl"
 
@@ -93,7 +94,7 @@ def _related(path: Path, note: ImportNote) -> list[ImportNote]:
 
 
 def _append(path: Path, note: ImportNote) -> None:
-    with path.open("a", encoding="ascii") as file:
+    with open(path, "a", encoding="ascii", opener=private_files.opener) as file:
         file.write("\n" + json.dumps(asdict(note)))  # the line end comes first, because the last line may be torn
         file.flush()
         os.fsync(file.fileno())

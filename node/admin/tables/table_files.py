@@ -3,17 +3,19 @@
 import contextlib
 import csv
 import dataclasses
+import io
 from collections.abc import Iterable, Sequence
 from importlib.util import find_spec
 from operator import attrgetter
 from pathlib import Path
 from types import NoneType, TracebackType
-from typing import Any, Final, get_args, get_type_hints
+from typing import Any, BinaryIO, Final, get_args, get_type_hints
 
 lazy import pyarrow
 lazy from pyarrow import parquet
 
 from node import escape
+from node.io import private_files
 
 CSV: Final = "csv"
 PARQUET: Final = "parquet"
@@ -51,10 +53,10 @@ def columns(row: type[Any]) -> dict[str, tuple[type, bool]]:
 class _CsvFile:
     """A table as CSV. Missing values are empty."""
 
-    def __init__(self, path: Path, row: type[Any], exact: bool) -> None:
+    def __init__(self, file: BinaryIO, row: type[Any], exact: bool) -> None:
         self.guarded = 0
         self._texts = [] if exact else [place for place, (kind, _) in enumerate(columns(row).values()) if kind is str]
-        self._file = path.open("w", encoding="utf-8", errors="backslashreplace", newline="")
+        self._file = io.TextIOWrapper(file, encoding="utf-8", errors="backslashreplace", newline="")
         # `csv` quotes a text with a carriage return only if that is part of the line end. `write` removes it there.
         self._writer = csv.writer(self, lineterminator="\r\n")
         self._writer.writerow(columns(row))
@@ -77,15 +79,15 @@ class _CsvFile:
 class _ParquetFile:
     """A table as Parquet. Columns have the types of the fields; missing values are null."""
 
-    def __init__(self, path: Path, row: type[Any]) -> None:
+    def __init__(self, file: BinaryIO, row: type[Any]) -> None:
         types = {int: pyarrow.int64(), float: pyarrow.float64(), bool: pyarrow.bool_(), str: pyarrow.string()}
         self._schema = pyarrow.schema(
             [pyarrow.field(name, types[kind], nullable=missing) for name, (kind, missing) in columns(row).items()]
         )
         self._make = pyarrow.record_batch
-        self._path = path
+        self._path = file.name
         self._rows: list[Sequence[Any]] = []
-        self._writer = parquet.ParquetWriter(path, self._schema)
+        self._writer = parquet.ParquetWriter(file, self._schema)
 
     def add(self, values: Sequence[Any]) -> None:
         self._rows.append(values)
@@ -114,7 +116,7 @@ class TableWriter[Row]:
     If the `with` block ends with an exception, the files are removed, because they would look complete."""
 
     def __init__(self, row: type[Row], paths: Sequence[Path], *, exact: bool = False) -> None:
-        """Create the files, or replace them. `exact`: also in CSV, write texts that look like formulas unchanged
+        """Create or replace the files, which are private. `exact`: also in CSV, write texts that look like formulas unchanged
         (`escape.spreadsheet`). Raises OSError, and TableError if a package is missing."""
         formats = [path.suffix.removeprefix(".") for path in paths]
         check_formats(formats)
@@ -126,7 +128,8 @@ class TableWriter[Row]:
         self._open = contextlib.ExitStack()
         with contextlib.ExitStack() as opened:
             for kind, path in zip(formats, paths, strict=True):
-                file = _ParquetFile(path, row) if kind == PARQUET else _CsvFile(path, row, exact)
+                binary = opened.enter_context(open(path, "wb", opener=private_files.opener))
+                file = _ParquetFile(binary, row) if kind == PARQUET else _CsvFile(binary, row, exact)
                 opened.callback(file.close)
                 self._files.append(file)
             self._open = opened.pop_all()

@@ -33,6 +33,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from node.formats import NewerFormat, check_version
+from node.io import private_files
 from node.io.file_lookup import exists, glob, is_file
 
 VERSION: Final = 1
@@ -256,7 +257,7 @@ def set_trap(marks_folder: Path, state: int) -> None:
 
 def overwrite(path: Path, data: bytes) -> None:
     """Overwrite a file in place, so that it keeps its disk space."""
-    with open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666), "r+b", buffering=0) as file:
+    with open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, private_files.FILE_MODE), "r+b", buffering=0) as file:
         rest = memoryview(data)
         while rest:
             rest = rest[file.write(rest) or 0 :]
@@ -278,7 +279,7 @@ class Marks:
 
     def __init__(self, folder: Path, marks_folder: Path) -> None:
         """Continue the marks of an earlier process, if there are any. Raises ValueError if they are invalid."""
-        marks_folder.mkdir(parents=True, exist_ok=True)
+        marks_folder.mkdir(private_files.FOLDER_MODE, parents=True, exist_ok=True)
         self.marks_folder = marks_folder
         self.state = read_marks(folder, marks_folder)
         remove_unneeded(marks_folder, self.state)
@@ -345,7 +346,7 @@ class Marks:
             number = self.state.number + 1
             kept = f"kept-{number}"
             try:
-                (self.marks_folder / kept).write_bytes(tail)
+                private_files.write_bytes(self.marks_folder / kept, tail)
                 self._write(f"t {number} {name} {size} {kept} {durable}")
             except OSError:
                 (self.marks_folder / kept).unlink(missing_ok=True)

@@ -34,6 +34,7 @@ from node.disk import (
     Truncate,
     written_bytes,
 )
+from node.io import private_files
 from node.io.disk import page_cache
 from node.io.disk.durability_marks import NAME, Marks
 from node.io.durable_file import sync_folder
@@ -114,7 +115,7 @@ class FileDisk:
             Reload: self._reload,
         }
         if not self._call("stat", ".", is_dir, folder):
-            self._call("mkdir", ".", folder.mkdir, 0o777, True, True)
+            self._call("mkdir", ".", folder.mkdir, private_files.FOLDER_MODE, True, True)
             self._call("fsync", "..", sync_folder, folder.parent)
         self._directory = self._call("open", ".", os.open, folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -436,7 +437,7 @@ class FileDisk:
         if self._marks is not None and not self._exists(name):
             self._write_mark(name, self._marks.announce, "c", name)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-        fd = self._change_name("create", name, os.open, path, flags, 0o666)
+        fd = self._change_name("create", name, os.open, path, flags, private_files.FILE_MODE)
         self._files[name] = _File(fd, 0, 0)
         return self._files[name]
 

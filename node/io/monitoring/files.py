@@ -183,6 +183,6 @@ def dashboard() -> dict[str, Any]:
 
 def write(folder: Path) -> None:
     """Write the rules and the dashboard to `folder`. Raises OSError."""
-    with new_files(folder) as unfinished:
+    with new_files(folder, mode=0o777) as unfinished:  # Prometheus and Grafana have accounts of their own
         (unfinished / RULES).write_text(rules(), encoding="utf-8")
         (unfinished / DASHBOARD).write_text(json.dumps(dashboard(), indent=1) + "\n", encoding="utf-8")

@@ -19,7 +19,7 @@ import msgpack
 from consensus.core import entry_position
 from node.disk import DiskError
 from node.formats import check_version
-from node.io import durable_file
+from node.io import durable_file, private_files
 from node.io.file_lookup import glob
 
 FORMAT: Final = 1
@@ -36,7 +36,7 @@ class AppliedLog:
         self._folder = data / FOLDER
         self._lock = threading.Lock()
         try:
-            self._folder.mkdir(parents=True, exist_ok=True)
+            private_files.make_folder(self._folder)
             self._file = self._new_file()
         except OSError as error:
             raise _failed(self._folder, error) from None
@@ -44,7 +44,7 @@ class AppliedLog:
     def _new_file(self) -> FileIO:
         last = max((int(path.stem) for path in glob(self._folder, "[0-9]*.log")), default=0)
         # Unbuffered: what was written before the process is killed must stay.
-        return (self._folder / f"{last + 1:08}.log").open("xb", buffering=0)
+        return open(self._folder / f"{last + 1:08}.log", "xb", buffering=0, opener=private_files.opener)
 
     def add(self, entry: bytes) -> None:
         """Record an encoded entry. Called before its results are sent to clients. Raises DiskError."""
@@ -78,7 +78,7 @@ def _keep_after(path: Path, index: int) -> None:
         return
     later = [msgpack.packb(entry) for entry in _entries(path) if entry_position(entry)[0] > index]
     if later:
-        durable_file.replace(path, b"".join(later))
+        durable_file.replace(path, b"".join(later), private_files.FILE_MODE)
     else:
         durable_file.remove(path)
 

@@ -10,6 +10,7 @@ import click
 
 from node.admin.console import Console
 from node.admin.tables.table_files import CSV, FORMATS, TableError, check_formats
+from node.io import private_files
 from node.io.config.plugins import PluginError
 from node.io.durable_file import is_vacant
 from node.io.terminal import echo
@@ -116,7 +117,7 @@ def explore(
         if corpus is not None:
             known = load(corpus, request)
         if out is not None:
-            out.mkdir(parents=True, exist_ok=True)
+            private_files.make_folder(out)
     except BAD_INPUT as error:
         fail(str(error), as_json)
     except OSError as error:
@@ -179,8 +180,8 @@ def _saved(request: Request, out: Path, plan: Plan) -> str:
     """Save a failing plan. Returns the command that replays it. If the plan cannot be written, a message is printed."""
     path = out / "plans" / f"{plan.seed}.json"
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(plans.dumps(plan) + "\n", encoding="utf-8")
+        private_files.make_folder(path.parent)
+        private_files.write_text(path, plans.dumps(plan) + "\n")
     except OSError as error:
         echo(f"partition: cannot write the plan of seed {plan.seed}: {error}", err=True)
     return plan_line(request, path)
@@ -202,9 +203,9 @@ def write_results(
         say([f"The report of seed {seed} is {report}"], as_json)
     found = {**summary.as_json(replays, folders), "native": native.active()}
     if folder is not None:
-        folder.mkdir(parents=True, exist_ok=True)
+        private_files.make_folder(folder)
         rows = "".join(f"{seed} {trace_hash}\n" for seed, trace_hash in summary.hashes)
-        (folder / "hashes.txt").write_text(rows, encoding="utf-8", newline="\n")
-        (folder / "summary.json").write_text(json.dumps({"format": 1, **found}, indent=1) + "\n", encoding="utf-8")
+        private_files.write_bytes(folder / "hashes.txt", rows.encode())  # the same bytes on every system
+        private_files.write_text(folder / "summary.json", json.dumps({"format": 1, **found}, indent=1) + "\n")
         say([f"All results are in {folder}"], as_json)
     return found

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import click
 
+from node.io import private_files
 from node.io.config.plugins import PluginError, is_plugin
 from node.io.documents import UnreadableFile
 from node.io.schema import shown
@@ -128,7 +129,7 @@ def replay_(
         if save is not None:
             save.write_text(plans.dumps(plan) + "\n", encoding="utf-8")
         if report is not None:
-            report.mkdir(parents=True, exist_ok=True)
+            private_files.make_folder(report)
         if hash_only:
             result, _ = run_plan(request, plan)
             found = {"seed": plan.seed, "outcome": result.outcome, "trace_hash": result.trace_hash}
@@ -200,7 +201,7 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
         plan, line = load_plan(what, request)
         say([as_command(line, "shrink"), *describe_plan(plan)], as_json)
         if out is not None:
-            out.mkdir(parents=True, exist_ok=True)
+            private_files.make_folder(out)
         echo(f"\nLooking for smaller plans that still fail, for at most {budget:g} s. Each one found gets a row.", err=True)
         columns = "faults  nodes and clients        length  unusual settings" if plan.walk is None else " steps"
         echo(f"seconds   runs  {columns}", err=True)
@@ -212,8 +213,8 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
         report = write(folder, run, [f"shrunk from: {line}"])
     near = shrunk.neighbour
     if near is not None:
-        (folder / "divergence.txt").write_text("\n".join(_neighbour_lines(near)) + "\n", encoding="utf-8")
-        (folder / "passing-plan.json").write_text(plans.dumps(near.plan) + "\n", encoding="utf-8")
+        private_files.write_text(folder / "divergence.txt", "\n".join(_neighbour_lines(near)) + "\n")
+        private_files.write_text(folder / "passing-plan.json", plans.dumps(near.plan) + "\n")
     lines = _shrunk_lines(shrunk, run.result, time.perf_counter() - began)
     say([*lines, "", f"The report is {report}", f"To replay the smallest plan: {command}"], as_json)
     if as_json:

@@ -11,6 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from node.io import private_files
 from sim.crash.recording.recorded_run import NumberedCut, RecordedRun
 from sim.crash.subjects.subject import MOUNT, PLACE, Finding
 from sim.foreign.recorded_disk.device import Device, device
@@ -63,7 +64,7 @@ class Recovery:
         return f"when the power was cut again, after {done:,} of the {len(flushes):,} flushes of its recovery"
 
     def save(self, folder: Path) -> None:
-        _file(folder, self.first).write_bytes(self.began.to_bytes(_POSITION_BYTES) + bytes(self.log.log))
+        private_files.write_bytes(_file(folder, self.first), self.began.to_bytes(_POSITION_BYTES) + bytes(self.log.log))
 
 
 def _file(folder: Path, first: NumberedCut) -> Path:

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from node.io import private_files
 from sim.foreign.recorded_disk.images import data_ranges
 
 README: Final = "README.txt"
@@ -60,7 +61,7 @@ def extend_readme(target: Path, text: bytes, before: bytes) -> None:
 def _replacing(target: Path) -> Iterator[BinaryIO]:
     unfinished = target.with_name(f"{target.name}.unfinished")
     try:
-        with open(unfinished, "xb") as file:
+        with open(unfinished, "xb", opener=private_files.opener) as file:
             yield file
             file.flush()
             os.fsync(file.fileno())

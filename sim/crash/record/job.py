@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from node.io import private_files
 from sim.crash import machine
 from sim.crash.record.added_syncs import Additions, Proposal
 from sim.crash.record.audit import mismatches
@@ -52,7 +53,7 @@ class Record:
     """Why the program's calls must not be traced, or an empty text."""
 
     def __call__(self) -> Iterator[object]:
-        CONFIG.mkdir()
+        CONFIG.mkdir(private_files.FOLDER_MODE)  # its copy among the results gets the same mode
         sandbox.give(CONFIG)
         with device(PLACE, self.size, FLUSH_S, file_system=self.file_system) as disk:
             self._prepare(disk)
@@ -68,7 +69,7 @@ class Record:
             DATA.mkdir(0o700)
             sandbox.give(DATA)
             self.subject.install()
-        with open(self.folder / recorded_run.BEFORE, "w+b") as before:
+        with open(self.folder / recorded_run.BEFORE, "w+b", opener=private_files.opener) as before:
             copy_sparse(disk.image, before.fileno())
             if self.subject.from_start:
                 with disk.mounted(record=False):
@@ -97,7 +98,7 @@ class Record:
         run.first_cut, run.cut_step, run.machine = self.first_cut, self.cut_step, machine.identity()
         run.extents = extents(DATA, disk.image, self.file_system)
         log = disk.log(run.end)
-        (self.folder / recorded_run.LOG).write_bytes(log)
+        private_files.write_bytes(self.folder / recorded_run.LOG, log)
         copy_config(CONFIG, self.folder / recorded_run.CONFIG)
         if observations.trace:
             self._keep(observations.trace, run, Log(log))

@@ -20,6 +20,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final
 
+from node.io import private_files
 from sim.crash.record import ptrace
 from sim.crash.record.added_syncs import Additions, Proposal, SyncAdder
 from sim.crash.record.plan import Plan
@@ -100,7 +101,7 @@ class _Child:
             if not ptrace.attach(pid):
                 worker.send(False)
                 return
-            with open(self._written, "wb") as written:
+            with open(self._written, "wb", opener=private_files.opener) as written:
                 tracer = Tracer(DATA, self._disk.position, written, listener=self)
                 if self._provoker:
                     self._provoker.start(tracer.existing())

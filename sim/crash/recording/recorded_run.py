@@ -12,6 +12,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from node.formats import check_version
+from node.io import private_files
 from sim.crash.machine import Identity
 from sim.foreign.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS, FileSystem
 from sim.foreign.recorded_disk.files import Extent, journal_name
@@ -172,8 +173,8 @@ class RecordedRun:
 
     def save(self, folder: Path) -> None:
         fields = asdict(self)
-        (folder / OMISSIONS).write_text(json.dumps(fields.pop("omissions")))
-        (folder / RUN).write_text(json.dumps(fields))
+        private_files.write_text(folder / OMISSIONS, json.dumps(fields.pop("omissions")))
+        private_files.write_text(folder / RUN, json.dumps(fields))
 
 
 def load(folder: Path) -> tuple[RecordedRun, Log]:
@@ -217,7 +218,8 @@ class NumberedCut:
 
 
 def copy_config(source: Path, target: Path) -> None:
-    shutil.copytree(source, target, symlinks=True, ignore=special_files)
+    target.mkdir(private_files.FOLDER_MODE, parents=True)  # `copytree` sets its mode only after it has filled it
+    shutil.copytree(source, target, symlinks=True, ignore=special_files, dirs_exist_ok=True)
 
 
 def special_files(folder: str, names: list[str]) -> list[str]:

@@ -13,6 +13,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from node.io import private_files
 from sim.crash.recording.attributes import Attributes
 
 CALLS, WRITTEN = "calls.json", "written.bin"
@@ -155,7 +156,7 @@ class Trace:
             "attributes": self.attributes,
             "mismatches": self.mismatches,
         }
-        (folder / CALLS).write_text(json.dumps(content))
+        private_files.write_text(folder / CALLS, json.dumps(content))
 
 
 def _rows(calls: Iterable[Call]) -> Iterator[list[object]]:

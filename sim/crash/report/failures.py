@@ -6,6 +6,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from node.io import private_files
 from sim import invocation
 from sim.crash.cut import second_cut
 from sim.crash.cut.job import Outcome
@@ -75,7 +76,7 @@ def _save_image(run: TriedRun, log: Log, outcome: Outcome, image: Path) -> None:
     with (
         open(run.folder / recorded_run.BEFORE, "rb") as before,
         open(memory_file("durable"), "r+b") as durable,
-        open(image, "w+b") as target,
+        open(image, "w+b", opener=private_files.opener) as target,
     ):
         copy_sparse(before.fileno(), durable.fileno())
         Images(log, durable.fileno()).make(cut.cut, cut.rng(), target.fileno())

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from node.admin.errors import ClusterError
+from node.io import private_files
 from sim import invocation
 from sim.check.catalogue import kind_of
 from sim.drill.explore.exploration import Exploration, Finding
@@ -91,7 +92,7 @@ class Campaign:
             self.result.stopped = "interrupted" if isinstance(error, KeyboardInterrupt) else str(error) or repr(error)
             raise
         finally:
-            (self.result.folder / "summary.json").write_text(json.dumps(self.result.as_json(), indent=2) + "\n", encoding="utf-8")
+            private_files.write_text(self.result.folder / "summary.json", json.dumps(self.result.as_json(), indent=2) + "\n")
         return self.result
 
     def _run_seeds(self, stop_after: int) -> None:

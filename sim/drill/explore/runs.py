@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from node.admin.errors import ClusterError
 from node.formats import take_version
+from node.io import private_files
 from node.io.documents import parse_toml
 from sim.check.assertable import Assertable
 from sim.check.reasons import Reason, because
@@ -107,6 +108,7 @@ class Runs:
         if known is not None and known.outcome != NOT_POSSIBLE and parse_toml(known.scenario) == parse_toml(text):
             return known
         file, folder = self.save(Path("scenarios", name), values), self.folder / "runs" / name
+        private_files.make_folder(folder.parent)
         shutil.rmtree(folder, ignore_errors=True)  # of an interrupted run
         try:
             verdict = carry_out(str(file), self._options, seed, folder, self._say).verdict
@@ -121,13 +123,13 @@ class Runs:
     def save(self, name: Path, values: Values) -> Path:
         """Write a scenario into the folder, and return its path."""
         file = self.folder / f"{name}.toml"
-        file.parent.mkdir(exist_ok=True)
-        file.write_text(to_toml(values), encoding="utf-8")
+        private_files.make_folder(file.parent)
+        private_files.write_text(file, to_toml(values))
         return file
 
     def _remember(self, outcome: Outcome) -> None:
         self._known[outcome.name] = outcome
-        with open(self.folder / RUNS, "a+b") as rows:
+        with open(self.folder / RUNS, "a+b", opener=private_files.opener) as rows:
             rows.seek(max(0, rows.tell() - 1))
             is_torn = rows.read(1) not in (b"", b"\n")
             rows.write((b"\n" if is_torn else b"") + json.dumps(asdict(outcome)).encode() + b"\n")

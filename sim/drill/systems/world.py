@@ -17,6 +17,7 @@ import trio
 
 from node import escape
 from node.admin.errors import ClusterError
+from node.io import private_files
 from sim import system_calls
 from sim.check.records import FailoverRecord, WorldRecord
 from sim.check.verdict import SystemJson
@@ -93,7 +94,7 @@ class SystemDrillWorld:
     def __enter__(self) -> SystemDrillWorld:
         system = self.subject.system
         self._version = str(self._ask("version", system.version))
-        self._logs.mkdir()
+        private_files.make_folder(self._logs, exist_ok=False)
         with contextlib.ExitStack() as stack:
             scratch = stack.enter_context(sandbox.scratch())
             if self._network is not None:
@@ -126,7 +127,8 @@ class SystemDrillWorld:
         home, port = scratch / f"n{number}", first_port + (number - 1) * PORTS
         host = ports.HOST if self._network is None else namespaces.address(number)
         node = Node(number, host, tuple(range(port, port + PORTS)), home / "disk" / "data", home / "config")
-        node.config.mkdir(parents=True)
+        home.mkdir(private_files.FOLDER_MODE)  # others may be able to enter `scratch`
+        node.config.mkdir()
         if not self.subject.no_loss or self._slowable:
             self._disks[node.name] = stack.enter_context(CutDisk(node.data.parent, self._slowable))
         node.data.mkdir(0o700, parents=True)

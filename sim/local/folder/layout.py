@@ -42,7 +42,6 @@ from node.admin.folder import (
     CONFIG,
     DEFAULT_CLIENT,
     LOOPBACK,
-    PRIVATE,
     SETTINGS,
     SIGNING_KEY,
     ClusterFolder,
@@ -51,7 +50,7 @@ from node.admin.folder import (
     with_hash,
     with_model,
 )
-from node.io import documents
+from node.io import documents, private_files
 from node.io.client.file import CLIENT_FILE
 from node.io.client.types import Signing
 from node.io.config import committees, config, plugins, voters
@@ -428,8 +427,9 @@ def create(
     tables = with_model(with_hash(settings or {}), machine, protocol)
     require_unused(folder)
     base = _choose_ports(nodes, base_port)
-    with new_folder(folder, last=CLUSTER_FILE, mode=PRIVATE) as unfinished:
+    with new_folder(folder, last=CLUSTER_FILE) as unfinished:
         files = ClusterFolder(unfinished, certificates.new_cluster_id())
+        files.create_folders()
         places, links = _assign(deal(nodes, domains, placement), base)
         places = _with_byzantine(places, byzantine or {}, lie, protocol)
         places = tuple(dataclasses.replace(place, witness=number >= nodes - witnesses) for number, place in enumerate(places))
@@ -488,7 +488,7 @@ def require_unused(folder: Path) -> None:
 
 def _create_journal(cluster: LocalClusterFolder, node: str, home: Path) -> None:
     record = home / "platter"
-    record.mkdir()
+    record.mkdir(private_files.FOLDER_MODE)
     reserve_bytes = cluster.settings.get("storage", {}).get("reserve_bytes", config.Storage().reserve_bytes)
     cluster.create_journal(node, reserve_bytes, record, home)
 
@@ -675,7 +675,7 @@ def _write_configs(cluster: LocalClusterFolder) -> None:
     }
     # The sign of an unfinished change must be durable before any file changes, and stay until all have.
     changed = cluster.folder / CHANGED_FILE
-    replace(changed, documents.dump(top).encode())
+    replace(changed, documents.dump(top).encode(), private_files.FILE_MODE)
     for place in cluster.nodes:
         if cluster.epoch and not _keeps_committees(cluster, place.id):
             continue
@@ -710,7 +710,7 @@ def write_client_file(cluster: LocalClusterFolder) -> None:
         },
         "members": member_tables(members),
     }
-    replace(cluster.folder / CLIENT_FILE, documents.dump(values).encode())
+    replace(cluster.folder / CLIENT_FILE, documents.dump(values).encode(), private_files.FILE_MODE)
 
 
 def client_file_names(cluster: LocalClusterFolder) -> list[str]:
@@ -925,7 +925,7 @@ MARKER: Final = "drill.json"
 def marked(cluster: Path, run: Path) -> Iterator[None]:
     """Mark the cluster in the folder `cluster` as used by this process inside the `with` block. `run`: the folder of the run."""
     marker = cluster / MARKER
-    marker.write_text(json.dumps({"pid": os.getpid(), "run": str(run.resolve())}) + "\n", encoding="utf-8")
+    private_files.write_text(marker, json.dumps({"pid": os.getpid(), "run": str(run.resolve())}) + "\n")
     try:
         yield
     finally:

@@ -16,7 +16,7 @@ import trio
 
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.results import from_json
-from node.io import fork
+from node.io import fork, private_files
 from node.io.config import plugins
 from node.io.file_lookup import exists, is_dir
 from node.io.schema import shown
@@ -92,7 +92,7 @@ def start(
     with fork.postponed():  # a fork by another thread would keep the pipe open, and with it the wait for its end
         read_end, write_end = os.pipe()
         try:
-            with (folder / LOG_FILE).open("ab") as log:
+            with open(folder / LOG_FILE, "ab", opener=private_files.opener) as log:
                 log_start = log.tell()
                 child = subprocess.Popen(
                     [*command, "--ready-fd", str(write_end)], stdin=subprocess.DEVNULL, stdout=log, stderr=log,

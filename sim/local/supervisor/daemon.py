@@ -32,7 +32,7 @@ import trio
 
 from node.admin.errors import FAILED, USAGE, ClusterError
 from node.admin.folder import withdraw, write_text
-from node.io import fork
+from node.io import fork, private_files
 from node.io.config import plugins
 from node.io.file_lookup import exists, explain
 from node.io.server.tuning import ask_for_short_slices
@@ -164,7 +164,7 @@ class RealDisks:
 @contextlib.contextmanager
 def folder_lock(folder: Path) -> Iterator[None]:
     """Hold the folder's lock inside the `with` block. If another supervisor has it, raises ClusterError with its pid."""
-    with (folder / LOCK_FILE).open("ab") as lock:
+    with open(folder / LOCK_FILE, "ab", opener=private_files.opener) as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -325,7 +325,7 @@ async def run(
     """
     layout.check_ports(cluster)
     with contextlib.ExitStack() as stack:
-        events = (cluster.folder / EVENTS_FILE).open("a", encoding="utf-8")
+        events = open(cluster.folder / EVENTS_FILE, "a", encoding="utf-8", opener=private_files.opener)  # noqa: SIM115
         stack.callback(_close, events)
         anchor = stack.enter_context(anchored(cluster.folder))
         listener, path = stack.enter_context(control_socket(cluster.folder, anchor))

@@ -20,6 +20,7 @@ import trio
 from consensus import marks
 from consensus.core import CoreView
 from node.admin.errors import ClusterError
+from node.io import private_files
 from node.io.client.client import Client
 from node.io.client.types import ClientError, EventHook
 from node.io.config import plugins
@@ -495,10 +496,10 @@ class VirtualDrillWorld:
     def _write_disk(self, node: str, data: Path) -> None:
         """Write the files of a node to a folder, which then looks like the data folder of a real node."""
         disk = self.simulation.hosts[node].disk
-        data.mkdir(parents=True, exist_ok=True)
+        private_files.make_folder(data)
         for file in disk.listing():
             written, size = disk.sparse_contents(file)
-            with (data / file).open("wb") as copy:
+            with open(data / file, "wb", opener=private_files.opener) as copy:
                 copy.write(written)
                 copy.truncate(size)
         if plugins.is_plugin(self.simulation.plan.protocol):
@@ -512,6 +513,7 @@ class VirtualDrillWorld:
         """Returns what only a simulated cluster can report about the run, such as the violation. Also writes the nodes' disks to
         the folder of the run."""
         world = self.simulation
+        private_files.make_folder(self._folder / "cluster")
         for name, place in self.data_folders().items():
             self._write_disk(name, self._folder / place)
         for node in self.nodes:
@@ -519,7 +521,7 @@ class VirtualDrillWorld:
             if node.lies and lies is not None:
                 counts = {"strategy": node.lies, "seed": self._seed, "lies": dict(sorted(lies.counts.items()))}
                 path = self._folder / "cluster" / "nodes" / node.id / LIES_FILE
-                path.write_text(json.dumps(counts) + "\n", encoding="utf-8")
+                private_files.write_text(path, json.dumps(counts) + "\n")
         for running in self._lying:
             self.fault_log.end(running.fault, sum(running.effects.values()))
         return {

@@ -107,7 +107,7 @@ spec:
               install -m 600 /own/* /node/
               if [ -e "/first-start/$POD_NAME" ] && [ ! -e /var/lib/ridethrough/data ]; then
                 rm -rf /var/lib/ridethrough/new
-                mkdir /var/lib/ridethrough/new
+                mkdir -m 700 /var/lib/ridethrough/new
                 cp "/first-start/$POD_NAME" /var/lib/ridethrough/new/{{ segment }}
                 sync
                 mv /var/lib/ridethrough/new /var/lib/ridethrough/data
