@@ -2,6 +2,7 @@
 operations that also work on a deployed cluster."""
 
 import contextlib
+import os
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -41,6 +42,7 @@ from sim.local.folder import layout
 from sim.local.folder.layout import UP_SECONDS as UP_SECONDS
 from sim.local.folder.layout import LocalClusterFolder
 from sim.local.network.links import OUTSIDE
+from sim.local.process import older_log
 from sim.local.results import ClusterStatus, NodeStatus, ReplicaStatus
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
@@ -269,10 +271,12 @@ def last_lines(folder: Path, node: str | None, count: int) -> Iterator[tuple[str
     cluster = layout.load(folder)
     for place in [cluster.node(node)] if node else cluster.nodes:
         path = cluster.node_folder(place.id) / "log.jsonl"
-        if exists(path):
-            with path.open(encoding="utf-8", errors="replace") as log:
-                for line in deque(log, count):
-                    yield place.id, line.rstrip("\n")
+        last: deque[str] = deque(maxlen=count)
+        for part in filter(exists, (older_log(path), path)):
+            with part.open(encoding="utf-8", errors="replace") as log:
+                last.extend(log)
+        for line in last:
+            yield place.id, line.rstrip("\n")
 
 
 async def follow(folder: Path, node: str | None, count: int, show: Callable[[str, str], None]) -> None:
@@ -293,6 +297,8 @@ async def follow(folder: Path, node: str | None, count: int, show: Callable[[str
                 show(place.id, line.rstrip("\n"))
         while True:
             for name, log in open_logs.items():
+                if os.fstat(log.fileno()).st_size < log.tell():  # the log was rotated
+                    log.seek(0)
                 *whole, part[name] = (part[name] + log.read()).split("\n")
                 for line in whole:
                     show(name, line)

@@ -5,6 +5,7 @@ import ctypes
 import json
 import os
 import select
+import shutil
 import signal
 import subprocess
 import time
@@ -23,6 +24,8 @@ _SYS_PIDFD_OPEN: Final = 434
 """The number of this system call on every architecture but Alpha and MIPS."""
 _POLL_SECONDS: Final = 0.01
 TAIL_LINES: Final = 5
+MAX_LOG_BYTES: Final = 8 << 20
+"""A node writes about this much in four days if one of its peers is down."""
 
 
 def now_us() -> int:
@@ -121,6 +124,19 @@ class NodeProcess:
         self.signal_group(signal.SIGKILL)
         self._child.wait()
 
+    def rotate_log(self) -> None:
+        """If the log has reached `MAX_LOG_BYTES`, move its lines to `older_log`, in place of the ones there. Raises OSError.
+
+        The process cannot open its standard output again, so the file is copied and emptied. A line that is written between
+        these two steps is lost."""
+        if self.log.stat().st_size < MAX_LOG_BYTES:
+            return
+        with self.log.open("r+b") as log, open(older_log(self.log), "wb", opener=private_files.opener) as older:
+            shutil.copyfileobj(log, older)
+            older.flush()  # on a full disk, the log stays
+            log.truncate(0)
+        self.log_start = self._new_lines.position = 0
+
     def new_lines(self) -> list[dict[str, Any]]:
         """Return the JSON objects that were added to the log since the last call."""
         return self._new_lines.read()
@@ -128,6 +144,11 @@ class NodeProcess:
     def tail(self, lines: int = TAIL_LINES) -> list[str]:
         """Return the last lines that this process wrote; none if its log was renamed or deleted."""
         return tail(self.log, self.log_start, lines)
+
+
+def older_log(log: Path) -> Path:
+    """Return the file with the lines before those of `log`. It exists only after a rotation."""
+    return log.with_name(f"{log.name}.1")
 
 
 def tail(log: Path, start: int, lines: int) -> list[str]:

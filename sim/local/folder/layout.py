@@ -6,7 +6,7 @@
 - `client.toml`: what a client needs to reach the cluster
 - `committees/`: the committees of a BFT cluster (`node.io.config.committees`). After a change, its nodes have a copy.
 - `nodes/n1/` and so on: `config.toml`, `cert.pem` and `key.pem`, with the BFT protocol also `signing.pem`; `data/` (journal and
-  snapshots), `platter/` (records which of that data is durable), `log.jsonl` (output of the process)
+  snapshots), `platter/` (records which of that data is durable), `log.jsonl` and `log.jsonl.1` (output of the process)
 - `supervisor.json`: process id and control socket of the supervisor, which runs the nodes; exists while the cluster runs
 - `joining.toml`: exists while `add` or `replace` is unfinished (`node.admin.joining`)
 - `events.jsonl`: power and process events of all runs

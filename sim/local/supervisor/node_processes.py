@@ -45,6 +45,8 @@ TURN_SECONDS: Final = 2.0
 """Longest time that a process waits for other nodes to start first."""
 CORES: Final = cores()
 _POLL_SECONDS: Final = 0.01
+LOG_CHECK_SECONDS: Final = 10.0
+"""How often the sizes of the nodes' logs are looked at."""
 
 Command = Callable[[LocalNode], Sequence[str]]
 """Returns the command line of a node's process."""
@@ -164,11 +166,20 @@ class NodeProcesses:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 task_status.started()
-                await trio.sleep_forever()
+                await self._limit_logs()
         finally:
             for node in self.nodes.values():
                 if node.process is not None:
                     node.process.kill_and_reap()
+
+    async def _limit_logs(self) -> None:
+        while True:
+            await trio.sleep(LOG_CHECK_SECONDS)
+            for node in self.nodes.values():
+                # Until a node is ready, `_await_ready` must see each of its lines.
+                if node.process is not None and node.ready_at is not None:
+                    with contextlib.suppress(OSError):  # the disk is full, or the user has removed the log
+                        node.process.rotate_log()
 
     def start(self, node: Node) -> NodeProcess:
         """Start the process of a node, without waiting until it serves. Raises ClusterError if the operating system refuses."""

@@ -112,3 +112,18 @@ async def test_a_log_that_is_followed_loses_no_line_that_is_written_while_the_la
         await trio.sleep(1)
     assert shown == expected
     nursery.cancel_scope.cancel()
+
+
+async def test_following_goes_on_after_a_rotation(tmp_path: Path, autojump_clock: MockClock, nursery: trio.Nursery) -> None:
+    cluster = make(tmp_path / "c")
+    log = cluster.node_folder("n1") / "log.jsonl"
+    log.write_text("a long line\n")
+    shown: list[str] = []
+    nursery.start_soon(operate.follow, cluster.folder, "n1", 1, lambda _, line: shown.append(line))
+    await trio.sleep(1)
+
+    log.write_text("next\n")
+    await trio.sleep(1)
+
+    assert shown == ["a long line", "next"]
+    nursery.cancel_scope.cancel()

@@ -13,10 +13,11 @@ import trio.testing
 from standin_cluster import echoes, make, running, wait_for_phase
 
 from node.admin.errors import ClusterError
+from sim.local import operate
 from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder
 from sim.local.folder.ports import HOST
-from sim.local.process import NodeProcess, is_alive, now_us
+from sim.local.process import MAX_LOG_BYTES, NodeProcess, is_alive, now_us, older_log
 from sim.local.supervisor import node_processes
 from sim.local.supervisor.daemon import RealDisks
 from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
@@ -364,3 +365,22 @@ async def test_a_node_that_ignores_sigterm_is_killed_by_down_and_named(
         assert not any(map(is_alive, result.pids))
         with pytest.raises(ClusterError, match="being stopped"):
             await supervisor.cut("A")
+
+
+async def test_a_long_log_is_rotated_and_its_last_lines_are_still_shown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(node_processes, "LOG_CHECK_SECONDS", 0.01)
+    cluster = make(tmp_path / "c")
+    log = cluster.node_folder("n1") / "log.jsonl"
+
+    async with running(cluster, RealDisks()):
+        for letter in "ab":
+            with log.open("a") as file:
+                file.write(f"{letter * MAX_LOG_BYTES}\nend of {letter}\n")
+            with trio.fail_after(10):
+                while log.stat().st_size:
+                    await trio.sleep(0.01)
+        shown = list(operate.last_lines(cluster.folder, "n1", 1))
+
+    assert shown == [("n1", "end of b")]
+    assert "end of a" not in older_log(log).read_text()
+    assert not older_log(cluster.node_folder("n2") / "log.jsonl").exists()
