@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from itertools import count, pairwise
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -73,7 +73,8 @@ def measure(users: int, items: int, number: int, seconds: float, folder: Path | 
     """Measure a new cluster that imports `number` rows. `seconds`: how long the writes go on after the import, after publishing
     and after the replacement. Raises ClusterError, ClientError, ImportStopped and OSError."""
     usual = ModelSettings()
-    settings = {"ranking": {"max_users": max(users, usual.max_users), "max_items": max(items, usual.max_items)}}
+    limits = {"max_users": max(users, usual.max_users), "max_items": max(items, usual.max_items)}
+    settings: dict[str, dict[str, Any]] = {"ranking": limits, "storage": {"archive": False}}
     with (
         tempfile.TemporaryDirectory(dir=folder) as place,
         LocalCluster(Path(place) / "cluster", nodes=3, domains=3, settings=settings) as cluster,

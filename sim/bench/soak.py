@@ -126,7 +126,7 @@ def run(seconds: float, every_s: float, folder: Path | None, say: Callable[[str]
     `every_s`: seconds from the return of power until the next cut. Raises ClusterError if the cluster does not start or stop.
     Errors during the test are raised as they are, not in an exception group. `say` receives progress messages."""
     with data_folder(folder) as home:
-        # Local clusters usually archive old files of the journal, as evidence for checks. Here they would fill the disk.
+        # No check reads the log afterwards, so it needs no archive.
         made = layout.create(home / "cluster", 3, 3, "kv", settings={"storage": {"archive": False}})
         control.start(made.folder, die_with_parent=True)
         supervisor = Control(made.folder)

@@ -62,6 +62,15 @@ SENTENCES: Final = {
     "harmless_poison": (
         "the poison did no harm: NDCG@10 among all items is {poisoned:.4f} during the attack ({clean:.4f} without it)"
     ),
+    # The nodes have deleted what the checks need.
+    "archive_full": (
+        "{nodes} deleted entries of this run, so only a part of it was checked; to keep them, raise `archive_bytes` in the "
+        "scenario's [cluster] storage"
+    ),
+    "log_not_kept": (
+        "{count:,} operations came before entry {first:,} and were not checked, because the nodes no longer have the log before "
+        "that; run the drill again, or set `archive = true` under [storage] in the nodes' config.toml"
+    ),
     # A drill of our own nodes has left a check out.
     "no_digests": "the nodes of this protocol do not hash their states, so only their logs were compared",
     "switched_off": "[require] {key} is 0",
@@ -70,12 +79,15 @@ SENTENCES: Final = {
     "no_control": "there was no fault of kind busy to compare the attack with",
     "memory_unknown": "the memory of the nodes could not be measured",
     "attached": "the cluster ran before the drill, so its log has commands of other clients",
+    "log_begins_later": "the log before entry {first:,} is gone",
     "model_kept": "the model had data before the drill, so the writes changed nothing (--train lets them train it for good)",
     "no_return_of_power": "no power came back during the load",
     # A script's cluster has left a check out.
     "nothing_recorded": "no client of this cluster object has recorded an operation",
     "unrecorded": "{count:,} operations were not recorded, because of `record=False` or the limit of the recording",
-    "log_incomplete": "the disks do not have the log from its first entry on, so it cannot be replayed",
+    "log_incomplete": "the disks lack entries of the log, so it cannot be replayed",
+    "no_first_snapshot": "the beginning of the log is gone, and no snapshot could be loaded in its place",
+    "before_first_entry": "{count:,} of them came before entry {first:,}, and the nodes no longer have the log before that",
     "plugin_missing": "this script cannot load the cluster's own code, and so cannot replay the log ({error})",
     "code_changed": "the machine's code or Python has changed since the log began, so no one version can replay all of it",
     "commit_unknown": "for {count:,} of the latest operations, the disks do not show a commit; call `wait_caught_up` first",

@@ -1,5 +1,6 @@
 """Checks a finished run and writes its verdict. Needs no running node, only files, so it can be repeated later."""
 
+import copy
 import json
 import math
 import os
@@ -8,6 +9,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from importlib import metadata
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,7 +23,8 @@ from node.limits import DEFAULT, Limits
 from sim.check.audit import bft_promises
 from sim.check.audit.bft_leaders import check_leaders
 from sim.check.audit.bft_promises import Signatures, check_evidence, check_rejoined, collect_folders
-from sim.check.audit.folders import read_folder
+from sim.check.audit.folders import Snapshot, Source, read_folder
+from sim.check.audit.live import read_live
 from sim.check.audit.sources import source_of
 from sim.check.catalogue import WHILE_SLOW
 from sim.check.delay import Delay, allowed_misses, delay_of, late_requests
@@ -50,7 +53,7 @@ from sim.check.run.replicated import NodeState
 from sim.check.run.service import Service
 from sim.check.run.stalls import Stalls, read_stalls
 from sim.check.run.under_attack import check_under_attack
-from sim.check.verdict import Check, Cut, Quality, Result, RunFacts, RunVerdict, Void, write_verdict
+from sim.check.verdict import Check, Cut, NotMade, Quality, Result, RunFacts, RunVerdict, Void, write_verdict
 from sim.drill.exposure import Exposure, void_fault
 from sim.drill.omissions import omissions
 from sim.drill.poison import check_recovery
@@ -130,16 +133,38 @@ def judge(
     stream: Stream | None,
     say: Callable[[str], None] = lambda message: None,
     signatures: Signatures | None = None,
+    first_snapshot: Snapshot | None = None,
 ) -> RunVerdict:
     """Check a finished run. Writes the verdict to `folder`, the folder of the run, and returns it.
 
     `stream`: the data that the ranking model was trained with; None if the nodes ran another state machine. `say` is called
     with a short text before each step. `signatures`: verifies what the nodes of a BFT cluster have signed. If it is None, the
-    public keys in the cluster's folder are used. Raises OSError, HistoryError or ClusterError if the files of the run are missing
-    or invalid.
+    public keys in the cluster's folder are used. `first_snapshot`: one that a running cluster had before the drill, and may have
+    deleted since. Raises OSError, HistoryError or ClusterError if the files of the run are missing or invalid.
     """
     say("reading the history")
     run = read_run(folder)
+    if not run.facts.get("attached"):
+        return _judge(folder, run, scenario, stream, say, signatures, read_folder)
+
+    def judge_running_cluster(read_journal: Source) -> RunVerdict:
+        saved = [] if first_snapshot is None else [first_snapshot]
+        # `_judge` changes the facts, and is called again if a node deletes a file meanwhile.
+        fresh = replace(run, facts=copy.deepcopy(run.facts))
+        return _judge(folder, fresh, scenario, stream, say, signatures, lambda data: chain(saved, read_journal(data)))
+
+    return read_live([*run.data_folders.values(), *_damaged_folders(folder, run.facts).values()], judge_running_cluster)
+
+
+def _judge(
+    folder: Path,
+    run: RecordedRun,
+    scenario: Scenario,
+    stream: Stream | None,
+    say: Callable[[str], None],
+    signatures: Signatures | None,
+    read_journal: Source,
+) -> RunVerdict:
     facts, operations = run.facts, run.operations
     members = members_at_end(facts)
     say(f"checking {len(operations):,} operations against the archived logs of {len(run.data_folders)} nodes")
@@ -150,7 +175,7 @@ def judge(
         fresh_limit_us=scenario.cluster.timing.get("fresh_ms", 1000) * 1000,
         digests_at=sorted({index for index, _ in run.final_digests.values()}),
         members=len(members),
-        source=source_of(facts["protocol"]),
+        source=source_of(facts["protocol"], read_journal),
     )
     acks = acknowledgements(operations)
     service = service_of(facts, operations, scenario)
@@ -170,25 +195,28 @@ def judge(
     if abilities_of(facts["protocol"]).has_signed_journal:
         say("checking the votes and timeouts that the nodes signed")
         signatures = signatures or _signatures_of(Path(facts["cluster"]))
-        signed = collect_folders(run.data_folders)
+        signed = collect_folders(run.data_folders, read_journal)
         harmed = [name for name, node in facts["nodes"].items() if node.get("disk")]
         more += bft_promises.judge(signed, signatures, run.byzantine, damaged=harmed)
         more.append(check_evidence(facts["evidence"], signatures, run.byzantine, later_epochs=signed.members))
-        journals = {node: read_folder(data) for node, data in run.data_folders.items() if node not in run.byzantine}
+        journals = {node: read_journal(data) for node, data in run.data_folders.items() if node not in run.byzantine}
         more.append(check_leaders(journals, signatures.members, signatures.stop))
         if rejoined := [name for name in run.data_folders if facts["nodes"][name].get("disk") == REJOIN]:
             more.append(check_rejoined(signed, rejoined))
-    damaged = {name: folder / node["data"] for name, node in facts["nodes"].items() if node.get("disk") == "damage"}
-    if damaged:
+    if damaged := _damaged_folders(folder, facts):
         say("checking the journals that were damaged")
-        more.append(check_damage_repaired(operations, run.data_folders, damaged, members))
+        more.append(check_damage_repaired(operations, run.data_folders, damaged, members, read_journal))
     qualities: dict[str, Quality] = {}
     more += reasons_for_void(run, scenario)
+    more += _deleted_evidence(facts, checked)
     more += Exposure(facts, operations, scenario).correct_records()
     if facts.get("attached"):
         # The cluster was running before the drill. Its log also contains commands of other clients, which would distort the
         # ranking quality and the values of keys. So neither is checked.
         say("writing the verdict")
+    elif stream is not None and checked.audit.first_index > 1:
+        why = because("log_begins_later", first=checked.audit.first_index)
+        more += [NotMade(name, why) for name in ("hr_at_10", "ndcg_at_10")]
     elif stream is not None:
         say("measuring the ranking quality, with and without power cuts")
         replays = Replays(checked.log, stream.head(facts["interactions_sent"]), scenario.writes.batch, run.first_limits)
@@ -213,6 +241,21 @@ def judge(
         verdict["lack_of_quorum"] = quorum.lack
     write_verdict(verdict, folder)
     return verdict
+
+
+def _damaged_folders(folder: Path, facts: RunRecord) -> dict[str, Path]:
+    return {name: folder / node["data"] for name, node in facts["nodes"].items() if node.get("disk") == "damage"}
+
+
+def _deleted_evidence(facts: RunRecord, checked: CheckResults) -> Iterator[Void]:
+    """Yield a reason if the nodes have deleted a part of the log in which a harm could have shown."""
+    replay = checked.replay
+    trimmed = [name for name, log in checked.audit.nodes.items() if log.deleted_up_to]
+    # A cluster that ran before the drill may have deleted only what is older.
+    if trimmed and not facts.get("attached"):
+        yield Void(because("archive_full", nodes=trimmed))
+    elif replay.left_out:
+        yield Void(because("log_not_kept", count=replay.left_out, first=replay.first_index))
 
 
 def members_at_end(facts: RunRecord) -> Sequence[str]:
@@ -271,6 +314,8 @@ def _explain_digests(run: RecordedRun, checked: CheckResults) -> str:
     if checked.audit.forks:
         return ""  # the nodes have applied different commands
     state = NodeState(make_machine(run.facts["machine"]), run.first_limits)
+    if not checked.log.prepare_replay(state.restore):
+        return ""
     return nondeterminism.explain(checked.log, state, run.facts.get("attributes", {}).values())
 
 

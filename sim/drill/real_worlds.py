@@ -10,14 +10,24 @@ from sim.drill.systems.plan import TIME_LIMITS, Subject
 from sim.drill.systems.world import SystemDrillWorld
 from sim.foreign.cut_disk import no_slow_disks
 from sim.foreign.isolation import in_isolation, isolate
-from sim.local.drill_world import attached, started
+from sim.local.drill_world import attached, snapshot_to_keep, started
 from sim.local.network import namespaces
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import Scenario
 from sim.systems import lookup
 from sim.systems.system import System
 
-__all__ = ["SystemDrill", "SystemDrillWorld", "attached", "in_isolation", "judge_system", "namespaces", "started", "subject_of"]
+__all__ = [
+    "SystemDrill",
+    "SystemDrillWorld",
+    "attached",
+    "in_isolation",
+    "judge_system",
+    "namespaces",
+    "snapshot_to_keep",
+    "started",
+    "subject_of",
+]
 
 
 def subject_of(system: str | System | type[System], scenario: Scenario, name_or_path: str, kill_only: bool) -> Subject:

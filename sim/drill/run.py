@@ -115,9 +115,11 @@ def run(
         return real_worlds.judge_system(folder, scenario, say)
     if against is None:
         run_program(RidethroughDrill, real_worlds.started(scenario, folder, links, before), order)
-    else:
-        run_program(RidethroughDrill, real_worlds.attached(against, folder), replace(order, keeps_data=not train))
-    return judge(folder, scenario, stream, say)
+        return judge(folder, scenario, stream, say)
+
+    first_snapshot = real_worlds.snapshot_to_keep(against)
+    run_program(RidethroughDrill, real_worlds.attached(against, folder), replace(order, keeps_data=not train))
+    return judge(folder, scenario, stream, say, first_snapshot=first_snapshot)
 
 
 def run_program[AnyWorld: DrillWorld](

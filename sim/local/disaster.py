@@ -60,15 +60,16 @@ def load(folder: Path) -> Source:
     )
 
 
-def recover(found: Survey, target: Path, nodes: int, domains: int) -> LocalClusterFolder:
+def recover(found: Survey, target: Path, nodes: int, domains: int, *, archive: bool = True) -> LocalClusterFolder:
     """Create a new local cluster in the folder `target`, whose nodes begin with the surveyed state. Its settings are those of
-    `recovery.settings_for`. Raises ClusterError."""
+    `recovery.settings_for`. `archive`: whether the nodes keep old segments, if these settings do not say. Raises ClusterError."""
+    settings = recovery.new_settings(found, domains)
     return layout.create(
         target,
         nodes,
         domains,
         found.machine,
-        settings=recovery.new_settings(found, domains),
+        settings={**settings, "storage": {"archive": archive, **settings.get("storage", {})}},
         add_state=partial(add_state, found),
         **recovery.protocol_options(found, nodes),
     )

@@ -14,6 +14,8 @@ from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
 from node.io.file_lookup import exists, is_dir
+from sim.check.audit.folders import Snapshot
+from sim.check.audit.live import copy_of_snapshot
 from sim.check.records import WorldRecord
 from sim.faults.byzantine.naming import strategy_name
 from sim.faults.effects import CutEffects, LinkEffects, MemoryUse
@@ -211,6 +213,14 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
                     namespaces.remove(run_id)  # in case the supervisor was killed
 
 
+def snapshot_to_keep(cluster_folder: Path) -> Snapshot | None:
+    """Return a copy of a snapshot from which a drill's part of the log can be replayed. A cluster without archives deletes its
+    snapshots long before the entries that follow them. Raises ClusterError or OSError."""
+    cluster = layout.load(cluster_folder)
+    honest = [data for name, data in cluster.data_folders().items() if name not in cluster.byzantine]
+    return copy_of_snapshot([data for data in honest if is_dir(data)])
+
+
 @contextlib.contextmanager
 def attached(cluster_folder: Path, folder: Path) -> Iterator[LocalDrillWorld]:
     """Use a cluster that is already running, and leave it running at the end. `folder`: the run's folder. Raises ClusterError if
@@ -218,8 +228,8 @@ def attached(cluster_folder: Path, folder: Path) -> Iterator[LocalDrillWorld]:
     found = layout.load(cluster_folder)
     if found.origin is not None:
         raise ClusterError(
-            f"{cluster_folder}: this cluster began with the state of another one, at entry {found.origin.index}; the checks of a "
-            "drill need the whole log"
+            f"{cluster_folder}: this cluster began with the state of another one, at entry {found.origin.index}; a drill needs a "
+            "cluster that began empty"
         )
     other = running_drill(cluster_folder)
     if other is not None:

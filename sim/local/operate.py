@@ -27,7 +27,6 @@ from node.io.client.client import Client
 from node.io.client.file import ClusterAddress
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config import plugins
-from node.io.disk.frozen_disk import FrozenDisk
 from node.io.file_lookup import exists, is_dir
 from node.protocol import Consistency
 from node.ranking import queries
@@ -48,7 +47,8 @@ from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
 lazy from sim.check.audit.audit import ArchivedLog, AuditReport
-lazy from sim.check.audit.folders import read_disk
+lazy from sim.check.audit.folders import Source, read_folder
+lazy from sim.check.audit.live import read_live
 lazy from sim.check.audit.sources import source_of
 
 STATUS_SECONDS: Final = 0.7
@@ -311,13 +311,12 @@ def verify(folder: Path, live: bool = False) -> AuditReport:
     `live`: check while the cluster runs; the last entries of a node may then be incomplete. Without `live`, the cluster
     must be stopped.
     """
-    with archived_log(folder, live) as log:
-        return log.report
+    return check_log(folder, live, lambda log: log.report)
 
 
-@contextlib.contextmanager
-def archived_log(folder: Path, live: bool) -> Iterator[ArchivedLog]:
-    """Provide the log on which the disks of all honest nodes agree. `live`: see `verify`."""
+def check_log[T](folder: Path, live: bool, check: Callable[[ArchivedLog], T]) -> T:
+    """Call `check` with the log on which the disks of all honest nodes agree, and return its result. `live`: see `verify`;
+    `check` is then called again if a node deletes a file that it needs."""
     cluster = layout.load(folder)
     supervisor = Control(cluster.folder)
     if supervisor.running and not live:
@@ -332,14 +331,12 @@ def archived_log(folder: Path, live: bool) -> Iterator[ArchivedLog]:
     if missing:
         raise ClusterError(f"{cluster.folder}: no data folder for {', '.join(missing)}", FAILED)
     origin = None if cluster.origin is None else (cluster.origin.index, bytes.fromhex(cluster.origin.chain))
+
+    def check_with(read_journal: Source) -> T:
+        return check(ArchivedLog(folders, source_of(cluster.protocol, read_journal), len(cluster.nodes), origin))
+
     try:
-        if not live:
-            yield ArchivedLog(folders, source_of(cluster.protocol), len(cluster.nodes), origin)
-            return
-        with contextlib.ExitStack() as stack:
-            disks = {path: stack.enter_context(contextlib.closing(FrozenDisk(path))) for path in folders.values()}
-            source = source_of(cluster.protocol, lambda path: read_disk(disks[path], path))
-            yield ArchivedLog(folders, source, len(cluster.nodes), origin)
+        return read_live(folders.values(), check_with) if live else check_with(read_folder)
     except (JournalVersion, NewerFormat) as error:
         raise ClusterError(f"{cluster.folder}: {error}") from None
 

@@ -14,6 +14,7 @@ from markupsafe import Markup
 
 from node.io import private_files
 from node.wording import duration
+from sim.check.catalogue import kind_of
 from sim.check.records import nodes_of
 from sim.check.run.availability import REJOIN_US, rates
 from sim.check.run.decision import decision_of
@@ -136,6 +137,16 @@ def _system_cards(verdict: RunVerdict) -> list[dict[str, Any]]:
     return cards
 
 
+def _linearizable_card(verdict: RunVerdict) -> dict[str, Any]:
+    title, first = "History linearizable", int(verdict["log"].get("replayed_from", 1))
+    is_refuted = any(not check["passed"] and kind_of(check["name"]).of_linearizability for check in verdict["checks"])
+    if first > 1 and not verdict["linearizable"] and not is_refuted:
+        return _card(title, "not known", f"checked only from entry {first:,} on", good=False)
+    return _card(
+        title, "yes" if verdict["linearizable"] else "no", "checked against the order of the log", verdict["linearizable"]
+    )
+
+
 def _cards(verdict: RunVerdict) -> list[dict[str, Any]]:
     checks = {check["name"]: check["passed"] for check in verdict["checks"]}
     lost = verdict["acked_updates_lost"]
@@ -149,12 +160,7 @@ def _cards(verdict: RunVerdict) -> list[dict[str, Any]]:
             duration(latency["p99"]) if latency else "none",
             f"median {duration(latency['p50'])}, slowest {duration(latency['max'])}" if latency else "no answers",
         ),
-        _card(
-            "History linearizable",
-            "yes" if verdict["linearizable"] else "no",
-            "checked against the order of the log",
-            verdict["linearizable"],
-        ),
+        _linearizable_card(verdict),
         _card(
             "Replicas equal",
             "yes" if verdict["digests_equal"] else "no",

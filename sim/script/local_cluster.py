@@ -57,6 +57,7 @@ from sim.script.options import (
 from sim.script.recording import Recording
 from sim.values import plain, plugin_folders
 lazy from node.admin.backup import surveying
+lazy from sim.check.audit.audit import ArchivedLog
 lazy from sim.local import disaster
 lazy from sim.script import verification
 lazy from sim.script.verification import Verification
@@ -482,11 +483,13 @@ class LocalCluster(ScriptedCluster):
     def verify(self, *, live: bool | None = None) -> Verification:
         """Check that the logs on the disks of all honest nodes agree, that they have every write which this object's clients had
         acknowledged, and that those clients got the right answers. The result is false unless all that holds, and it says what
-        was not checked. `live`: check a copy; by default if the cluster runs. With False, a running cluster is refused."""
+        was not checked, such as the operations before `first_index` if the nodes have deleted the beginning of the log.
+        `live`: check a copy; by default if the cluster runs. With False, a running cluster is refused."""
         # The disks come last, so that they have everything that clients and nodes have reported.
         operations = self.history
         status = self.status() if operations and self.running else None
-        with operate.archived_log(self.folder, self.running if live is None else live) as log:
+
+        def check(log: ArchivedLog) -> Verification:
             cluster = self._load()
             limits = config.Limits(**cluster.settings.get("limits", {}))
             evidence = verification.Evidence(
@@ -501,6 +504,8 @@ class LocalCluster(ScriptedCluster):
                 codes=lambda: verification.codes_of(cluster),
             )
             return verification.verify(evidence)
+
+        return operate.check_log(self.folder, self.running if live is None else live, check)
 
     # Members, with Raft or BFT. `wait`: seconds that a change may take. `progress` gets a line of text for each step.
 

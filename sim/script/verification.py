@@ -6,7 +6,7 @@ node has every write.
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any, Final
 
 import msgpack
@@ -20,7 +20,7 @@ from node.io.server.machines import code_of, make_machine
 from node.settings import Settings
 from node.storage import first_state, replay_checks
 from node.storage.journal import read_segments
-from sim.check.audit.audit import ArchivedLog, AuditReport
+from sim.check.audit.audit import ArchivedLog, AuditReport, checked_from
 from sim.check.catalogue import LINEARIZABLE, kind_of
 from sim.check.formats.own import convert
 from sim.check.general import WRITE
@@ -70,7 +70,8 @@ class Evidence:
 
 @dataclass(slots=True, kw_only=True, repr=False)
 class Verification(AuditReport):
-    """The result of `verify`. It is true if it has passed. Its text also says what was not checked."""
+    """The result of `verify`. It is true if it has passed. Its text also says what was not checked. If the replay had to begin
+    at a later snapshot than the comparison of the logs, `first_index` is that of the replay."""
 
     checks: dict[str, Check]
     """The checks that had something to look at, by their names in a drill's verdict."""
@@ -100,7 +101,8 @@ class Verification(AuditReport):
             return f"VOID: {'; '.join(self.void_reasons)}"
         counts = {name: check.counted for name, check in self.checks.items()}
         writes, answers = counts.get(WRITES, 0), counts.get(ANSWERS, 0)
-        return f"PASSED: the logs agree up to entry {self.agreed_index:,} (writes checked: {writes:,}, answers: {answers:,})"
+        counted = f"writes checked: {writes:,}, answers: {answers:,}"
+        return f"PASSED: the logs agree up to entry {self.agreed_index:,} ({counted}){checked_from(self.first_index)}"
 
     def _explain(self) -> str:
         if self.passed and self.not_checked:
@@ -121,7 +123,8 @@ def verify(evidence: Evidence) -> Verification:
     checks = {one.name: one for one in results if isinstance(one, Check) and (one.counted or not one.passed)}
     if not audit.compared:
         why = because("nothing_compared")
-        if WRITES in checks:  # the writes were looked for in a log, so the verdict still says something
+        # If the writes were looked for in a log, or a snapshot has taken their place, the verdict still says something.
+        if WRITES in checks or _has_earlier_write(evidence):
             results.append(NotMade("folders_agree", why))
         else:
             results.append(Void(why))
@@ -129,12 +132,18 @@ def verify(evidence: Evidence) -> Verification:
     for result in results:
         if isinstance(result, NotMade):
             not_checked.setdefault(result.name, in_words(result.why))
+    audit = replace(audit, first_index=evidence.log.after + 1)
     return Verification(
         **{item.name: getattr(audit, item.name) for item in fields(audit)},
         checks=checks,
         not_checked=not_checked,
         void_reasons=[in_words(one.why) for one in results if isinstance(one, Void)],
     )
+
+
+def _has_earlier_write(evidence: Evidence) -> bool:
+    writes = (operation for operation in evidence.operations if operation.op == "write" and operation.outcome == "ok")
+    return any(0 < (write.index or 0) <= evidence.log.after for write in writes)
 
 
 def first_state_of(cluster: LocalClusterFolder) -> list[bytes] | None:
@@ -211,19 +220,25 @@ def _check_refusals_told(operations: Sequence[Operation]) -> linear.Finding:
 
 
 def _replay(evidence: Evidence, operations: Sequence[Operation]) -> tuple[list[Result], linear.Positions]:
-    """Apply the log to a new machine. Return the checks that need this, and where each command took effect."""
+    """Apply the log to a new machine, or to a snapshot. Return the checks that need this, and where each command took effect."""
     try:
         state = _first_state(evidence)
     except (plugins.PluginError, ImportError, OSError) as error:
         # A script that has attached to a cluster may lack the user's modules, or a file that the machine reads.
         why = because("plugin_missing", error=str(error))
         return [NotMade(name, why) for name in (WRITES, ANSWERS, DIGESTS)], {}
-    digests = _digests(evidence)
-    replay = replay_history(evidence.log, state, operations, [index for index, _ in digests.values()])
-    if not evidence.log.complete:
+    log = evidence.log
+    if not log.prepare_replay(state.restore):
+        return [NotMade(name, because("no_first_snapshot")) for name in (WRITES, ANSWERS, DIGESTS)], {}
+    digests = {name: (index, digest) for name, (index, digest) in _digests(evidence).items() if index >= log.after}
+    replay = replay_history(log, state, operations, [index for index, _ in digests.values()], log.after)
+    if not log.complete:
         return [NotMade(name, because("log_incomplete")) for name in (WRITES, ANSWERS)], replay.positions
 
     results: list[Result] = [*map(check_of, replay.findings)]
+    for name, count in ((WRITES, replay.earlier_writes), (ANSWERS, replay.earlier_answers)):
+        if count:
+            results.append(NotMade(name, because("before_first_entry", count=count, first=replay.first_index)))
     results.append(check_digests(digests, replay.digests, lambda: _explain_digests(evidence)))
     if any(isinstance(result, Check) and not result.passed for result in results) and _has_code_changed(evidence):
         return [NotMade(name, because("code_changed")) for name in (WRITES, ANSWERS, DIGESTS)], replay.positions
@@ -254,7 +269,8 @@ def _explain_digests(evidence: Evidence) -> str:
     honest = [node for node in evidence.status.nodes.values() if not node.lies]
     statuses: list[Mapping[str, Any]] = [node.status.fields for node in honest if node.status is not None]
     replicas = [(status["applied_index"], status.get("attribute_digests", {})) for status in statuses]
-    return nondeterminism.explain(evidence.log, _first_state(evidence), replicas)
+    state = _first_state(evidence)
+    return nondeterminism.explain(evidence.log, state, replicas) if evidence.log.prepare_replay(state.restore) else ""
 
 
 def _lacks_commit(operation: Operation, evidence: Evidence) -> bool:
@@ -314,6 +330,9 @@ def _check_against_model(evidence: Evidence, positions: linear.Positions) -> Ite
     if all(op.kind == WRITE for op in ops):
         return  # every order explains puts that nobody has read
     check = check_without_log(evidence.operations, SEARCH_SECONDS)
+    if evidence.log.after and not check.passed:  # another client may have written before the replay begins
+        yield NotMade(LINEARIZABLE, because("other_writers"))
+        return
     yield check
     if check.passed and check.counted < len(ops):
         yield NotMade(LINEARIZABLE, because("search_unfinished", why=check.detail))

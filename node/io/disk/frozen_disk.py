@@ -3,9 +3,9 @@
 The node goes on appending to its journal, begins new segments, and removes old segments and snapshots. It also shortens a large
 file that it has removed, so an open descriptor does not preserve its content. A journal that was cut like this would look as if
 its last writes had never happened. So the journal is read into memory at once, and read again if the node has interfered. A
-snapshot is only opened: its hashes show whether it was read completely. Archived segments never change."""
+snapshot is only opened: its hashes show whether it was read completely. Archived segments are read when they are needed, and
+reading one fails if the node has deleted it."""
 
-import contextlib
 import errno
 import os
 import time
@@ -77,10 +77,13 @@ class FrozenDisk:
             data, length = self._journal[name]
             end = length if size < 0 else min(length, offset + size)
             return data[offset:end].ljust(end - offset, b"\0")
-        with contextlib.ExitStack() as stack:
-            file = self._snapshots.get(name) or stack.enter_context((self._folder / name).open("rb"))
-            file.seek(offset)
-            return file.read(size)
+        if name in self._snapshots:
+            return _read_part(self._snapshots[name], offset, size)
+        with (self._folder / name).open("rb") as file:
+            data = _read_part(file, offset, size)
+            if not os.fstat(file.fileno()).st_nlink:  # it may have been shortened
+                raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), file.name)
+            return data
 
     def perform(self, ops: Sequence[Op]) -> None:
         """Always raises DiskError."""
@@ -104,6 +107,11 @@ class FrozenDisk:
         self._journal.clear()
         while self._snapshots:
             self._snapshots.popitem()[1].close()
+
+
+def _read_part(file: BinaryIO, offset: int, size: int) -> bytes:
+    file.seek(offset)
+    return file.read(size)
 
 
 def _read_segment(path: Path) -> tuple[bytes, int]:

@@ -308,12 +308,17 @@ async def _start_all(recorder: LoadRecorder, begin: Callable[[float], None]) -> 
         trio.lowlevel.notify_closing(alarm.descriptor)
 
 
+_WHOLE_ARCHIVE_BYTES: Final = 1 << 50
+"""The highest value of `storage.archive_bytes`."""
+
+
 @contextmanager
 def running(folder: Path, nodes: int, size: int, protocol: str, timing: dict[str, int] | None = None) -> Iterator[OwnCluster]:
     """Run a cluster during `with`. Its processes are killed at the end, also after an error. `size`: bytes of a value. `timing`:
     the table [timing] of the nodes' configuration; None: the defaults."""
-    # Keep old files of the journal as archives, so that all bytes written can be counted.
-    settings: dict[str, dict[str, Any]] = {"storage": {"archive": True}, "log": {"level": "warning"}, "timing": timing or {}}
+    # Keep old files of the journal as archives, so that all bytes written can be counted. So no limit may delete them.
+    storage = {"archive": True, "archive_bytes": _WHOLE_ARCHIVE_BYTES}
+    settings: dict[str, dict[str, Any]] = {"storage": storage, "log": {"level": "warning"}, "timing": timing or {}}
     members = write_cluster(folder, nodes, protocol, settings)
     with servers_of(folder, members, protocol) as servers:
         yield OwnCluster(folder, protocol, members, servers, size)

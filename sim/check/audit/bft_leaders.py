@@ -15,7 +15,7 @@ from typing import Final
 import msgpack
 
 from sim.check.audit.bft_handovers import FIRST_EPOCH, HANDOVER_RECORD, Round, block_fields, read_handover
-from sim.check.audit.folders import Damage, Item
+from sim.check.audit.folders import Item
 from sim.check.verdict import Check
 
 _BLOCK_RECORD: Final = 2
@@ -170,7 +170,7 @@ def check_leaders(journals: Mapping[str, Iterable[Item]], members: Sequence[str]
     committees: dict[int, tuple[Sequence[str], int]] = {}
     for items in journals.values():
         for item in items:
-            if isinstance(item, Damage):
+            if not isinstance(item, tuple):
                 continue
             kind, data = item[1]
             with contextlib.suppress(ValueError, TypeError, IndexError):

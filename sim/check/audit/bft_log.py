@@ -39,11 +39,11 @@ _ANY: Final = genesis(Committee("", 0, ("any",), 0, 0))
 
 def translate(items: Iterable[Item]) -> Iterator[Item]:
     """Translate the records of a BFT journal, oldest first. Yields Raft records of the kinds `ENTRY`, `COMMIT` and `BASE` (the
-    position of a snapshot), records of the kind `EPOCH_END`, and any damage. Raises NewerFormat."""
+    position of a snapshot), records of the kind `EPOCH_END`, and all items that are no records. Raises NewerFormat."""
     log = _Log()
     segment = ""
     for item in items:
-        if isinstance(item, Damage):
+        if not isinstance(item, tuple):
             yield item
             continue
         segment, record = item

@@ -8,7 +8,7 @@ and certificates that the node received, with the votes and timeouts of other no
 two sources: its own journal and those of the others.
 
 A member that has lost its disk has the older messages only in the files that it has set aside, or not at all. After it has
-rejoined, it may sign only in rounds above all of them.
+rejoined, it may sign only in rounds above all of them. A member that has deleted old segments has only its latest messages.
 
 Rounds begin again when the committee changes, so a round here includes its epoch (`bft_handovers.Round`). A node signs only in
 epochs in which it is a member, and never in one whose handover it has recorded.
@@ -27,7 +27,7 @@ from typing import Any, Final
 import msgpack
 
 from sim.check.audit.bft_handovers import FIRST_EPOCH, HANDOVER_RECORD, Round, block_fields, read_handover
-from sim.check.audit.folders import Damage, Item, read_folder, read_set_aside
+from sim.check.audit.folders import Deleted, Item, Source, read_folder, read_set_aside
 from sim.check.verdict import Check
 
 Verify = Callable[[str, bytes, bytes], bool]
@@ -56,8 +56,8 @@ _BLOCK_RECORD, _SAFETY_RECORD = 2, 3
 """Kinds of journal records. A safety record contains the last messages that the node signed."""
 _FORGOT_RECORD, _REJOINED_RECORD = 8, 9
 """Between these two records, a member must sign nothing. The second one has the round above which it signs again."""
-_TIMED_OUT: Final = 2
-"""A safety record contains a list of rounds. The element at this index is the highest round in which the node timed out."""
+_VOTED, _TIMED_OUT = 0, 2
+"""A safety record contains a list of rounds. At these indexes are the highest rounds in which the node voted and timed out."""
 _NO_ROUND: Final = Round(0, 0)
 """Below all rounds."""
 _EXAMPLES: Final = 3
@@ -103,6 +103,8 @@ class CollectedMessages:
     """Node that has lost a journal -> the round above which it signs again. None if it has not rejoined since."""
     members: dict[int, tuple[str, ...]] = field(default_factory=dict)
     """Epoch -> its committee, for the epochs that have begun with a handover."""
+    deleted: dict[str, Round] = field(default_factory=dict)
+    """Node that has deleted segments on purpose -> the highest round in which it may have signed something in them."""
 
 
 class _Journal:
@@ -117,6 +119,14 @@ class _Journal:
         self._seen: dict[bytes, None] = {}
         self._epoch = FIRST_EPOCH  # that of the latest block or safety record
         self._ended_epoch = 0  # the highest one whose handover was recorded
+        self._follows_deletion = False  # whether segments were deleted since the latest safety record
+
+    def skip_deleted(self) -> None:
+        """Note that segments were deleted here."""
+        self._follows_deletion = True
+        # The node may have rejoined in them. If it has not, the next segment repeats that it has forgotten.
+        if self._collected.rejoined.get(self._node, _NO_ROUND) is None:
+            del self._collected.rejoined[self._node]
 
     def add(self, kind: int, data: bytes) -> None:
         """Add one record. Raises ValueError, TypeError or IndexError if it is malformed."""
@@ -134,6 +144,10 @@ class _Journal:
             self._collected.rejoined[self._node] = self._round(int.from_bytes(data, "big"))
         elif kind == _SAFETY_RECORD:
             self._epoch, rounds, vote, timeout, proposal, high_qc, high_tc = msgpack.unpackb(data, raw=False)
+            if self._follows_deletion:
+                # A segment begins with a copy of the last safety record before it.
+                self._follows_deletion = False
+                self._collected.deleted[self._node] = self._round(max(rounds[_VOTED], rounds[_TIMED_OUT]))
             if vote:
                 _, epoch, number, block, signature = msgpack.unpackb(vote, raw=False)
                 round = Round(epoch, number)
@@ -213,7 +227,9 @@ def collect(journals: Mapping[str, Iterable[Item]]) -> CollectedMessages:
     for node, items in journals.items():
         journal = _Journal(node, collected)
         for item in items:
-            if isinstance(item, Damage):
+            if isinstance(item, Deleted):
+                journal.skip_deleted()
+            if not isinstance(item, tuple):
                 continue
             segment, (kind, data) = item
             try:
@@ -223,9 +239,9 @@ def collect(journals: Mapping[str, Iterable[Item]]) -> CollectedMessages:
     return collected
 
 
-def collect_folders(folders: Mapping[str, Path]) -> CollectedMessages:
-    """Read the journals in the data folders of stopped nodes, including those that were set aside. Raises OSError."""
-    return collect({node: chain(read_set_aside(folder), read_folder(folder)) for node, folder in folders.items()})
+def collect_folders(folders: Mapping[str, Path], read_journal: Source = read_folder) -> CollectedMessages:
+    """Read the journals in the nodes' data folders, including those that were set aside. Raises OSError."""
+    return collect({node: chain(read_set_aside(folder), read_journal(folder)) for node, folder in folders.items()})
 
 
 def judge(
@@ -241,7 +257,9 @@ def judge(
     return [
         _check_contradictions(honest, collected.problems),
         _check_signatures(honest, signatures, {signatures.epoch: signatures.members, **collected.members}),
-        _check_recorded(honest, {node: above for node, above in collected.rejoined.items() if node in damaged}),
+        _check_recorded(
+            honest, {node: above for node, above in collected.rejoined.items() if node in damaged}, collected.deleted
+        ),
     ]
 
 
@@ -251,6 +269,9 @@ def check_rejoined(collected: CollectedMessages, nodes: Collection[str]) -> Chec
     problems, details = [], []
     counted = 0
     for node in nodes:
+        if node not in collected.rejoined and node in collected.deleted:
+            details.append(f"{node} has deleted the segments that would show it")
+            continue
         if node not in collected.rejoined:
             problems.append(f"the journal of {node} does not say that it has lost its disk")
             continue
@@ -321,16 +342,16 @@ def _check_signatures(honest: _Honest, signatures: Signatures, members: Mapping[
     return Check("words_signed", not problems, _examples(problems) or detail, verified)
 
 
-def _check_recorded(honest: _Honest, rejoined: Mapping[str, Round | None]) -> Check:
+def _check_recorded(honest: _Honest, rejoined: Mapping[str, Round | None], deleted: Mapping[str, Round]) -> Check:
     """Check that every message that others received is in its signer's own journal. A node that has lost a journal may lack
-    those up to the round above which it has rejoined, but no later one. `rejoined`: see `CollectedMessages`."""
+    those up to the round above which it has rejoined, but no later one. `rejoined`, `deleted`: see `CollectedMessages`."""
     problems = []
     count = 0
     for node, (own, heard) in honest.items():
         above = rejoined.get(node, _NO_ROUND)
         if above is None:
             continue  # it has signed nothing since the loss
-        received = heard.above(above)
+        received = heard.above(max(above, deleted.get(node, _NO_ROUND)))
         count += sum(received.counts())
         for round, blocks in sorted(received.votes.items()):
             problems += [
@@ -342,6 +363,8 @@ def _check_recorded(honest: _Honest, rejoined: Mapping[str, Round | None]) -> Ch
             if not highs.keys() <= own.timeouts.get(round, {}).keys():
                 problems.append(f"others received a timeout of {node} in round {round} that is not in its own journal")
     detail = f"{count:,} votes and timeouts that others received are in the journals of their senders"
+    if left_out := [f"{node} up to round {deleted[node]}" for node in honest if node in deleted]:
+        detail += f"; not checked, because their segments are deleted: those of {', '.join(left_out)}"
     return Check("words_on_disk", not problems, _examples(problems) or detail, count)
 
 

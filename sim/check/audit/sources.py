@@ -13,7 +13,7 @@ from node.io.config.config import BFT
 from node.io.file_lookup import glob
 from node.io.server import applied_log
 from sim.check.audit.bft_log import translate
-from sim.check.audit.folders import Damage, Item, Source, read_folder
+from sim.check.audit.folders import Damage, Deleted, Item, Snapshot, Source, read_folder
 
 type AppliedEntries = Callable[[Path], Iterable[tuple[str, bytes]] | None]
 """Returns what `applied_log.read` yields for a node's folder, or None if the node keeps no such record."""
@@ -36,7 +36,7 @@ def source_of(protocol: str, read_journal: Source = read_folder, read_applied: A
 def _known_to_raft(items: Iterable[Item]) -> Iterator[Item]:
     """Yield the items of a Raft journal. Raises NewerFormat for a record of an unknown kind, which may have changed the log."""
     for item in items:
-        if not isinstance(item, Damage):
+        if isinstance(item, tuple):
             segment, (kind, _) = item
             if not 1 <= kind <= raft.LAST_KIND:
                 raise NewerFormat(f"{segment}: {raft.unknown_kind(kind)}")
@@ -55,9 +55,11 @@ def read_applied_folder(
     folder: Path, read_journal: Source = read_folder, read_applied: AppliedEntries = _read_applied
 ) -> Iterator[Item]:
     """Read the folder of a node with a plugin protocol: the entries that the node has applied (`node.io.server.applied_log`), and
-    any damage of its journal. If the node applied two different entries at the same index, one before and one after a restart, it
-    had lost the earlier one. This counts as damage, too. Raises the same errors as `read_folder`."""
-    yield from (item for item in read_journal(folder) if isinstance(item, Damage))
+    its snapshots and any damage. If the node applied two different entries at the same index, one before and one after a restart,
+    it had lost the earlier one. This counts as damage, too. Raises the same errors as `read_folder`."""
+    besides_records = [item for item in read_journal(folder) if not isinstance(item, tuple)]
+    yield from besides_records
+    snapshots = {item.index: item for item in besides_records if isinstance(item, Snapshot)}
     last, seen, name = 0, dict[int, bytes](), applied_log.FOLDER
     applied = read_applied(folder)
     if applied is None:
@@ -65,6 +67,9 @@ def read_applied_folder(
         return
     for name, entry in applied:
         index, _, _ = entry_position(entry)
+        # The record is trimmed to a generation even if the journal still has the segments of an earlier release.
+        if not last and index - 1 in snapshots and snapshots[index - 1].begins_generation:
+            yield Deleted(index - 1)
         if index > last + 1:
             yield name, raft.commit(last)  # otherwise the audit would drop entries before the gap
             yield name, raft.base(index - 1, 0)  # a snapshot covers the missing entries
@@ -77,3 +82,6 @@ def read_applied_folder(
         # After a restart, `last` can be lower than before. Entries above it that were not applied again may be lost, so they are
         # not reported as committed.
         yield name, raft.commit(last)
+    newest_snapshot = max(snapshots, default=0)
+    if newest_snapshot > last:  # the record may have been deleted up to its end
+        yield name, raft.base(newest_snapshot, 0)

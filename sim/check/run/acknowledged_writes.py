@@ -1,6 +1,7 @@
 """Replays the log that the nodes agreed on, and compares the result with what each client was told.
 
-The entries are read from the nodes' disks and applied one by one to a fresh state. Then these rules must hold:
+The entries are read from the nodes' disks and applied one by one to a fresh state, or to a snapshot if the beginning of the log
+is gone. Then these rules must hold:
 
 - Every acknowledged write is in the log at the position named in its reply, with the same bytes and the same result.
 - Every answer to a query equals, byte for byte, the answer of the replayed state at the index that the reply names. When
@@ -40,6 +41,9 @@ class ReplayState(Protocol):
     def chain(self) -> bytes:
         """Chain value at the last applied entry."""
 
+    def restore(self, chunks: list[bytes], expected: tuple[int, bytes]) -> None:
+        """Replace the state by a snapshot. Raises ValueError unless it is one with the `expected` index and chain value."""
+
     def apply(self, entry: bytes) -> Sequence[Effect]:
         """Apply the next encoded entry. Returns the commands that took effect, in order."""
 
@@ -58,10 +62,10 @@ class Replay:
     """Result of a replay. `findings` are the results of its checks. Other checks use the remaining fields."""
 
     last_index: int
-    """The replay applied entries 1..last_index."""
+    """The last entry that the replay applied."""
     findings: list[Finding]
     acked_updates: int
-    """Number of acknowledged writes in the history."""
+    """Number of acknowledged writes that were looked for in the log."""
     acked_updates_lost: int
     """Number of acknowledged writes that are not in the log at the position in their reply, or took effect more than once."""
     positions: Positions
@@ -70,23 +74,48 @@ class Replay:
     """Index -> hash of the state, for the requested indexes."""
     chains: dict[int, bytes] = field(default_factory=dict)
     """Index -> chain value, for the requested indexes."""
+    first_index: int = 1
+    """The replay began with the state before this entry."""
+    earlier_writes: int = 0
+    earlier_answers: int = 0
+    """Numbers of acknowledged writes and answered queries that were not checked, because they came before that state."""
+
+    @property
+    def left_out(self) -> int:
+        """Number of operations that were not checked."""
+        return self.earlier_writes + self.earlier_answers
 
 
 def replay_history(
-    entries: Iterable[bytes], state: ReplayState, operations: Sequence[Operation], digests_at: Iterable[int] = ()
+    entries: Iterable[bytes], state: ReplayState, operations: Sequence[Operation], digests_at: Iterable[int] = (), after: int = 0
 ) -> Replay:
-    """Apply the log to a fresh state and compare the history with it.
+    """Apply the log to a state and compare the history with it.
 
-    `entries`: encoded entries from index 1 on. `digests_at`: indexes at which to record the hash of the state (digest) and the
-    chain value. The result has one finding for each of `writes_in_log`, `results_match`, `exactly_once`, `refused_stay_out`,
-    `answers_match` and `chain_values_match`.
+    `state`: that after the entry with the index `after`. `entries`: the encoded entries that follow. `digests_at`: indexes at
+    which to record the hash of the state (digest) and the chain value. The result has one finding for each of `writes_in_log`,
+    `results_match`, `exactly_once`, `refused_stay_out`, `answers_match` and `chain_values_match`.
     """
     with collector_paused():
-        run = _Run(state, operations, sorted(set(digests_at)))
-        last = 0
-        for last, entry in enumerate(entries, 1):
+        run = _Run(state, operations, sorted({index for index in digests_at if index >= after}), after)
+        last = after
+        for last, entry in enumerate(entries, after + 1):
             run.step(last, entry)
         return run.finish(last)
+
+
+def without_replay(operations: Sequence[Operation], last_index: int) -> Replay:
+    """Return the result for a log that ends with this entry, and cannot be replayed at all."""
+    succeeded = [operation.op for operation in operations if operation.outcome == "ok"]
+    return Replay(
+        last_index=0,
+        findings=[],
+        acked_updates=0,
+        acked_updates_lost=0,
+        positions={},
+        first_index=last_index + 2,  # not even the state after the last entry is known
+        earlier_writes=succeeded.count("write"),
+        earlier_answers=succeeded.count("query"),
+    )
 
 
 @contextlib.contextmanager
@@ -107,9 +136,11 @@ def collector_paused() -> Iterator[None]:
 class _Run:
     """A replay in progress. Call `step` for each entry, then `finish`."""
 
-    def __init__(self, state: ReplayState, operations: Sequence[Operation], wanted: list[int]) -> None:
-        """`wanted`: indexes at which to record the digest and chain value, sorted."""
+    def __init__(self, state: ReplayState, operations: Sequence[Operation], wanted: list[int], after: int) -> None:
+        """`wanted`: indexes at which to record the digest and chain value, sorted. `after`: see `replay_history`."""
         self.state = state
+        self.after = after
+        self.earlier_answers = 0
         self.wanted = wanted[::-1]
         self.digests: dict[int, bytes] = {}
         self.chain_values: dict[int, bytes] = {}
@@ -134,11 +165,13 @@ class _Run:
                         self.namesakes.setdefault(name, []).append(operation)
             elif operation.op == "query" and outcome == "ok" and operation.result is not None:
                 assert index is not None
-                if index in answered:
+                if index < after:
+                    self.earlier_answers += 1
+                elif index in answered:
                     answered[index].append(operation)
                 else:
                     answered[index] = [operation]
-            if outcome == "ok" and index is not None and operation.chain is not None:
+            if outcome == "ok" and index is not None and index >= after and operation.chain is not None:
                 if index in chained:
                     chained[index].append(operation)
                 else:
@@ -151,7 +184,7 @@ class _Run:
         self.chains = Collector("chain_values_match")
         self.matched: set[tuple[int, int]] = set()
         """(session, seq) of the acknowledged writes that were found where their replies said."""
-        self._check_replies(0)  # index 0 is the empty state, before the first entry
+        self._check_replies(after)
 
     def step(self, index: int, entry: bytes) -> None:
         """Apply entry `index` and compare its effects with the history."""
@@ -250,7 +283,7 @@ class _Run:
 
     def finish(self, last: int) -> Replay:
         """Find what the log lacks, and return all results. `last`: index of the last entry."""
-        acked = lost = 0
+        acked = lost = earlier = 0
         matched, repeated, namesakes = self.matched, self.repeated, self.namesakes
         for name, write in self.writes.items():
             if name in matched and not repeated and not namesakes:
@@ -262,10 +295,16 @@ class _Run:
                     self.refused.counted += 1
                 if operation.outcome != "ok":
                     continue
+                # An earlier write that the replay has found has taken effect again, or elsewhere than its reply said.
+                if name not in self.positions and 0 < (operation.index or 0) <= self.after:
+                    earlier += 1
+                    continue
                 acked += 1
                 self.present.counted += 1
                 if name not in self.positions:
-                    self.present.problem(f"{describe(operation)} was acknowledged, but is not in the log (entries 1..{last})")
+                    self.present.problem(
+                        f"{describe(operation)} was acknowledged, but is not in the log (entries {self.after + 1}..{last})"
+                    )
                 if name in repeated or name not in matched:
                     lost += 1
         for collector, left in ((self.answers, self.answered), (self.chains, self.chained)):
@@ -282,6 +321,9 @@ class _Run:
             positions=self.positions,
             digests=self.digests,
             chains=self.chain_values,
+            first_index=self.after + 1,
+            earlier_writes=earlier,
+            earlier_answers=self.earlier_answers,
         )
 
 

@@ -6,14 +6,14 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
-from sim.check.audit.audit import ArchivedLog, AuditReport, NodeLog
+from sim.check.audit.audit import ArchivedLog, AuditReport, NodeLog, checked_from
 from sim.check.audit.folders import Source
 from sim.check.catalogue import Needs, kind_of
 from sim.check.delay import Delay
 from sim.check.history import Operation
 from sim.check.reasons import because
 from sim.check.records import FaultRecord
-from sim.check.run.acknowledged_writes import Replay, ReplayState, replay_history
+from sim.check.run.acknowledged_writes import Replay, ReplayState, replay_history, without_replay
 from sim.check.run.availability import Availability, Outage, check_outages, check_ranking
 from sim.check.run.claims import check_ages_true, check_bounded, check_sessions, check_tiers
 from sim.check.run.decision import decide
@@ -71,8 +71,8 @@ def check_everything(
     members: int | None = None,
     source: Source | None = None,
 ) -> CheckResults:
-    """Audit the nodes' folders, replay the log that they agree on, and check the clients' history against it. The nodes must be
-    stopped.
+    """Audit the nodes' folders, replay the log that they agree on, and check the clients' history against it. If the log's
+    beginning is gone, the replay begins at a snapshot, and says how many operations it has left out.
 
     `state`: the initial state, created as the nodes created theirs. `fresh_limit_us`: highest age of an answer that nodes call
     fresh. `age_slack_us`: tolerated error of the ages that nodes report. `digests_at`: log indexes at which nodes reported a hash
@@ -80,7 +80,10 @@ def check_everything(
     journal. Raises OSError.
     """
     archived = ArchivedLog(folders, source, members)
-    replay = replay_history(archived, state, operations, digests_at)
+    if archived.prepare_replay(state.restore):
+        replay = replay_history(archived, state, operations, digests_at, archived.after)
+    else:
+        replay = without_replay(operations, archived.report.agreed_index)
     findings = check_answers(operations, replay.positions, fresh_limit_us, age_slack_us)
     return CheckResults(archived.report, archived, replay, findings)
 
@@ -127,7 +130,7 @@ def check_audit(report: AuditReport) -> Check:
     torn = sum(damage.kind == "torn" for log in report.nodes.values() for damage in log.damage)
     detail = (
         f"the logs of {len(report.nodes)} nodes agree up to entry {report.agreed_index:,} ({report.compared:,} hash chain values "
-        f"compared; {torn} torn tails of unacknowledged data)"
+        f"compared; {torn} torn tails of unacknowledged data){checked_from(report.first_index)}"
     )
     return Check("folders_agree", report.passed or not problems, "; ".join(problems) or detail, report.compared)
 
@@ -247,6 +250,8 @@ def assemble(
     logs = {name: log for name, log in audit.nodes.items() if members is None or name in members}
     if of_outages is None and required.min_writes_per_s:
         of_outages = check_outages(outages, required)
+    if final_digests is not None:
+        final_digests = {name: pair for name, pair in final_digests.items() if pair[0] >= replay.first_index - 1}
     checks = [
         *map(check_of, [*replay.findings, *findings]),
         check_audit(audit),
@@ -268,14 +273,20 @@ def assemble(
         required=required,
         stalls=stalls,
     )
+    is_replayed = replay.acked_updates > 0 and not replay.left_out
     verdict |= {
         "acked_updates": replay.acked_updates,
         "acked_updates_lost": _lost(operations, replay, logs),
         "digests_equal": any(c.name == "digests_equal" and c.passed and c.counted for c in checks),
-        "linearizable": all(c.passed for c in checks if kind_of(c.name).of_linearizability) and replay.acked_updates > 0,
+        "linearizable": is_replayed and all(c.passed for c in checks if kind_of(c.name).of_linearizability),
         "hr_at_10": asdict(hr_at_10) if hr_at_10 else None,
         "ndcg_at_10": asdict(ndcg_at_10) if ndcg_at_10 else None,
-        "log": {"agreed_index": audit.agreed_index, "chain": audit.chain, "replayed_to": replay.last_index},
+        "log": {
+            "agreed_index": audit.agreed_index,
+            "chain": audit.chain,
+            "replayed_from": replay.first_index,
+            "replayed_to": replay.last_index,
+        },
     }
     return verdict
 

@@ -4,19 +4,24 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 
 from sim.check.audit.audit import ArchivedLog
+from sim.check.audit.folders import Source
 from sim.check.history import Operation
 from sim.check.run.all_checks import check_replicas_complete
 from sim.check.verdict import Check
 
 
 def check_damage_repaired(
-    operations: Sequence[Operation], intact: Mapping[str, Path], damaged: Mapping[str, Path], members: Collection[str]
+    operations: Sequence[Operation],
+    intact: Mapping[str, Path],
+    damaged: Mapping[str, Path],
+    members: Collection[str],
+    source: Source | None = None,
 ) -> Check:
     """Check that each damaged member has every acknowledged write on its disk again, and the same log as the others.
 
     `intact`, `damaged`: node -> its data folder. Counts the damaged members in whose archived segments the damage is found.
-    Raises OSError."""
-    report = ArchivedLog({**intact, **damaged}, members=len(members)).report
+    `source`: see `audit_folders`. Raises OSError."""
+    report = ArchivedLog({**intact, **damaged}, source, members=len(members)).report
     logs = {name: report.nodes[name] for name in damaged if name in members}
     problems = [f"{name}: {error}" for name, found in logs.items() for error in found.errors]
     problems += [

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from consensus.core import entry_position
 from node.methods.machine import attribute_digests
 from sim.check.run.replicated import NodeState
 
@@ -20,8 +21,8 @@ def differing(one: Attributes, other: Attributes) -> list[str]:
 def explain(log: Iterable[bytes], state: NodeState, replicas: Iterable[tuple[int, Attributes]]) -> str:
     """Returns sentences to append to the text of a failure, or nothing if no attribute differs.
 
-    `state`: a new one. `replicas`: the applied index and the attributes of each. They are rarely all at the same index, so each
-    is compared with a replay of the log."""
+    `state`: that before `log`. `replicas`: the applied index and the attributes of each. They are rarely all at the same index,
+    so each is compared with a replay of the log."""
     by_index: dict[int, list[Attributes]] = {}
     for index, attributes in replicas:
         if attributes:
@@ -30,7 +31,8 @@ def explain(log: Iterable[bytes], state: NodeState, replicas: Iterable[tuple[int
         return ""
 
     names: set[str] = set()
-    for index, entry in enumerate(log, 1):
+    for entry in log:
+        index, _, _ = entry_position(entry)
         state.apply(entry)
         for attributes in by_index.get(index, ()):
             names.update(differing(attributes, attribute_digests(state.machine)))

@@ -26,6 +26,10 @@ class NodeState:
         """Chain value at the last applied entry: a hash over the log up to there."""
         return self._state.chain
 
+    def restore(self, chunks: list[bytes], expected: tuple[int, bytes]) -> None:
+        """Replace the state by a snapshot. Raises ValueError unless it is one with the `expected` index and chain value."""
+        self._state.restore(chunks, expected)
+
     def apply(self, entry: bytes) -> list[Effect]:
         """Apply the next entry and return the commands that took effect. Raises ValueError if it is not the next one."""
         index, _, kind = entry_position(entry)

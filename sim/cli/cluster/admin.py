@@ -429,7 +429,7 @@ def recover(
         if nodes is None and found.committee is not None:
             nodes = len(found.committee.members)
         node_count, domain_count = shape_of(nodes, domains, BFT if found.committee else RAFT)
-        made = local = disaster.recover(found, place, node_count, domain_count)
+        made = local = disaster.recover(found, place, node_count, domain_count, archive=False)
         warnings = [*layout.warnings(local), *recovery.lost_tolerance(found, node_count)]
         next_step = "Start it with `up`"
     if found.complete and found.doubt:

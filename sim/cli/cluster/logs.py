@@ -15,7 +15,7 @@ from node.state.blocks import SIGNED_COMMANDS, decode_block
 from node.wording import counted
 from sim.cli.cluster.options import common, hint, say, wants_json, warn
 from sim.local import operate
-lazy from sim.check.audit.audit import AuditReport
+lazy from sim.check.audit.audit import AuditReport, NodeLog
 
 
 @click.command()
@@ -65,8 +65,8 @@ def logs(node: str | None, follow: bool, lines: int, folder: Path) -> None:
 )
 @common
 def verify(proof: Path | None, live: bool, folder: Path) -> dict[str, Any] | None:
-    """Check that the logs on the nodes' disks agree, and that no entry is damaged or missing. If the check fails, the exit
-    code is 1.
+    """Check that the logs on the nodes' disks agree, and that no entry is damaged or missing. If the nodes have deleted
+    old entries, it says from which entry on it has checked. If the check fails, the exit code is 1.
 
     With PROOF, check instead that one log entry of a BFT cluster is final, which means that it can never change. PROOF is a
     file with a node's answer to /v1/proof?index=N. This check works offline, with the public keys in the cluster's folder."""
@@ -84,10 +84,7 @@ def verify(proof: Path | None, live: bool, folder: Path) -> dict[str, Any] | Non
 
 def _show_report(report: AuditReport) -> None:
     for name, log in report.nodes.items():
-        say(
-            f"{name}: entries {log.first_index} to {log.last_index}, agrees with the others up to {log.agreed_index}, "
-            f"{counted(log.segments, 'segment')}"
-        )
+        say(f"{name}: {_extent_in_words(log, report)}, {counted(log.segments, 'segment')}")
         for damage in log.damage:
             hint(f"  {damage.kind}: {damage.segment}: {damage.detail}")
         for error in log.errors:
@@ -103,6 +100,18 @@ def _show_report(report: AuditReport) -> None:
         f"{verdict}: {report.compared} hash chain values compared, logs agree up to entry {report.agreed_index}, "
         f"chain {report.chain[:16]}"
     )
+    if report.first_index > 1:
+        say(f"checked from entry {report.first_index} on, because the nodes no longer have the whole log before it")
+
+
+def _extent_in_words(log: NodeLog, report: AuditReport) -> str:
+    if log.last_index and not log.entries:
+        held = f"a snapshot at entry {log.last_index}"
+    else:
+        held = f"entries {log.first_index} to {log.last_index}"
+    if log.last_index < report.first_index - 1:
+        return f"{held}, behind the part that was checked"
+    return f"{held}, agrees with the others up to {log.agreed_index}"
 
 
 def _verify_proof(folder: Path, proof: Path) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import click
 from click.core import ParameterSource
 
 from node.admin.errors import ClusterError
-from node.io.config import config
+from node.io.config import config, plugins
 from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.options import common, hint, say, show, warn
 from sim.cli.command_line import TimeLimit
@@ -110,7 +110,7 @@ def init(
         layout.require_unused(target)
         cluster = LocalCluster(
             target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, witnesses=witnesses,
-            leaders=leaders, base_port=base_port, settings={"ranking": parse(assignments)},
+            leaders=leaders, base_port=base_port, settings=_new_settings(protocol, assignments),
         ).init()  # fmt: skip
     warnings = layout.warnings(cluster)
     say(f"cluster {cluster.cluster} in {target}: {len(cluster.nodes)} nodes, base port {cluster.base_port}")
@@ -122,6 +122,12 @@ def init(
         "nodes": {p.id: {"domain": p.domain, "http": cluster.http_url(p.id)} for p in cluster.nodes},
         "warnings": warnings,
     }
+
+
+def _new_settings(protocol: str, assignments: tuple[str, ...]) -> dict[str, dict[str, Any]]:
+    """Return the settings of a new cluster. It may run for long, and `verify` can begin at a snapshot, so it keeps no archive.
+    But without one, the log of a plugin protocol could not be read at all."""
+    return {"storage": {"archive": plugins.is_plugin(protocol)}, "ranking": parse(assignments)}
 
 
 def _typed(name: str, value: str) -> str | None:
@@ -211,7 +217,7 @@ def up(
     else:
         cluster = LocalCluster(
             target, nodes=nodes, domains=domains, machine=machine, protocol=protocol, stop=stop, lie=lie, byzantine=byzantine,
-            base_port=base_port, settings={"ranking": parse(assignments)},
+            base_port=base_port, settings=_new_settings(protocol, assignments),
         )  # fmt: skip
     result = cluster.up(wait=wait, detach=parent is None, parent=parent, node_command=command)
     found = {"nodes": len(result.nodes), "domains": len({node.domain for node in result.nodes})}

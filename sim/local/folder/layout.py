@@ -776,6 +776,7 @@ def _node_config(cluster: LocalClusterFolder, place: LocalNode) -> dict[str, Any
     if cluster.network == NAMESPACES:
         address = {other.id: other.listen for other in cluster.nodes}
     settings = {name: dict(table) for name, table in cluster.settings.items()}
+    # Scripts and drills need archives for their verdicts. The cluster.toml of a cluster without them says so.
     storage = {"archive": True, "platter": "platter", **settings.pop("storage", {})}
     if cluster.has_committee:
         settings["committee"] = {

@@ -10,7 +10,7 @@ import pytest
 from node.disk import written_bytes
 from node.io.disk import frozen_disk
 from node.io.disk.frozen_disk import FrozenDisk
-from node.storage.journal import segment_name
+from node.storage.journal import archive_name, segment_name
 from node.storage.snapshot import snapshot_name
 
 FIRST, SECOND = segment_name(1), segment_name(2)
@@ -55,6 +55,22 @@ def test_a_segment_that_is_freed_while_it_is_read_does_not_pass_for_a_short_one(
     interfere(monkeypatch, compact)
     with closing(FrozenDisk(tmp_path)) as disk:
         assert [disk.read(name) for name in disk.names()] == [b"all writes"]
+
+
+def test_an_archived_segment_that_is_freed_while_it_is_read_does_not_pass_for_a_short_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / archive_name(1)
+    path.write_bytes(b"all writes")
+
+    def free_and_read(*_: object) -> bytes:
+        path.unlink()
+        return b"all"
+
+    monkeypatch.setattr(frozen_disk, "_read_part", free_and_read)
+
+    with closing(FrozenDisk(tmp_path)) as disk, pytest.raises(FileNotFoundError):
+        disk.read(path.name)
 
 
 def test_reserved_space_that_the_node_fills_meanwhile_is_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,7 +18,10 @@ Journals = dict[str, list[Item]]
 
 
 def journals_of(cluster: ChangingCluster) -> Journals:
-    return {name: list(read_disk(disk, Path(name))) for name, disk in cluster.disks.items()}
+    """Return the records alone, which the tests can then change."""
+    return {
+        name: [item for item in read_disk(disk, Path(name)) if isinstance(item, tuple)] for name, disk in cluster.disks.items()
+    }
 
 
 def audit(journals: Journals) -> ArchivedLog:

@@ -16,6 +16,7 @@ from consensus.bft.storage import records as bft
 from consensus.bft.timing import Timing
 from consensus.core import Record
 from sim.check.audit.bft_promises import Signatures, check_evidence, check_rejoined, collect, judge
+from sim.check.audit.folders import Deleted
 from sim.check.verdict import Check
 from sim.faults.byzantine.keys import Notary
 
@@ -110,6 +111,22 @@ def test_votes_and_timeouts_that_others_received_must_be_in_the_journal_of_their
     checks = judged(a=[said(vote=vote("a", 1, block(1)))], b=[said(high_tc=high_tc)])
     assert failed(checks) == ["words_on_disk"]
     assert failed(judged(a=[said(timeout=timeout("a", 7))], b=[said(high_tc=high_tc)])) == []
+
+
+@pytest.mark.parametrize(("round", "expected"), [(4, []), (6, ["words_on_disk"])])
+def test_a_node_may_lack_only_the_votes_of_the_segments_that_it_has_deleted(round: int, expected: list[str]) -> None:
+    first_kept = bft.LastSigned(EPOCH, Safety(voted_round=5), vote=vote("a", 5, block(5))).record()
+    heard = said(high_qc=qc(round, block(round), "a"))
+
+    found = collect({"a": [Deleted(9), ("s", first_kept)], "b": [("s", heard)]})
+
+    assert failed({check.name: check for check in judge(found, SIGNATURES)}) == expected
+
+
+def test_a_node_may_have_rejoined_in_segments_that_it_has_deleted() -> None:
+    found = collect({"a": [("old", bft.forgotten()), Deleted(9), ("new", said(vote=vote("a", 5, block(5))))]})
+
+    assert found.problems == []
 
 
 def test_a_message_that_its_node_has_not_signed_is_found() -> None:

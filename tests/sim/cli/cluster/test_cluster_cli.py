@@ -17,6 +17,7 @@ from cluster_cli import ROOT, STANDIN, Cli
 from consensus.core import EntryKind, encode_entry
 from consensus.raft import records
 from node.admin.errors import ClusterError
+from node.io.config import file as config_file
 from node.io.disk.file_disk import FileDisk
 from node.storage.journal import Journal
 from node.storage.segment import Identity
@@ -301,6 +302,18 @@ def test_an_audit_that_had_nothing_to_compare_fails(tmp_path: Path) -> None:
     assert json.loads(cli.inside("verify", "--json", code=1).stdout)["passed"] is False
 
 
+@pytest.mark.parametrize(("protocol", "archive"), [("raft", False), ("bft", False), ("sim.examples.paxos:Paxos", True)])
+def test_a_new_cluster_keeps_an_archive_only_if_its_log_cannot_be_read_without(
+    tmp_path: Path, protocol: str, archive: bool
+) -> None:
+    cli = Cli(tmp_path / "c")
+
+    cli.inside("init", "--protocol", protocol)
+    cli.inside("init", "--move")  # this writes the nodes' configurations anew
+
+    assert config_file.load(cli.folder / "nodes/n1/config.toml")[0].storage.archive == archive
+
+
 def write_log(cluster: layout.LocalClusterFolder, node: str, payloads: list[bytes]) -> Path:
     """Write entries of term 1, one per batch, all synced. Returns the path of the journal segment."""
     data = cluster.node_folder(node) / "data"
@@ -404,7 +417,10 @@ def test_after_two_of_three_disks_are_lost_a_new_cluster_serves_what_the_other_o
         assert sorted(answer["items"]) == [7, 8, 9]
     finally:
         new.inside("down")
-    assert "agreed: " in new.inside("verify").stdout
+    words = new.inside("verify").stdout
+    assert "agreed: " in words
+    assert f"checked from entry {layout.load(new.folder).origin.index + 1} on" in words
+    assert not config_file.load(new.folder / "nodes/n1/config.toml")[0].storage.archive
 
 
 # ------------------------------------------------------------------------------------------------ bft
