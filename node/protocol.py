@@ -57,6 +57,22 @@ CERTIFICATE_REFUSED: Final = "the certificate"
 """The reason of a `Goodbye` begins with this if the sender refuses the receiver's certificate."""
 NOT_ALL_UPGRADED: Final = "every member must run a release that knows this command"
 """The reason of a refusal with BAD_COMMAND begins with this if the command is valid, but too new (`node.requests.formats`)."""
+NOT_PERMITTED: Final = "not permitted"
+"""The reason of a refusal with BAD_COMMAND or BAD_QUERY begins with this if the client lacks the `Rights` for its request."""
+
+
+class Rights(IntEnum):
+    """What a client may do. Each includes those before it. A certificate names one of the last three."""
+
+    PROBE = 0
+    """Health checks and metrics. All that another account of the machine gets over plain HTTP."""
+    MONITORING = 1
+    """The status, and the model's counts and settings. Nothing about single users or items."""
+    APPLICATION = 2
+    """Rank, record, and manage single items and users. With another machine than the ranking model, all commands and queries."""
+    OPERATOR = 3
+    """Export, configure, and change the model as a whole. Backups and changes of the members also need the certificate that the
+    node's configuration names."""
 
 
 class Consistency(IntEnum):
@@ -532,11 +548,12 @@ class ToLeader:
     body: bytes
 
 
-@register(50)
+@register(50, added={"rights": 11})
 @dataclass(slots=True)
 class FromClient:
     """A follower passes on a `ToLeader` that `owner` has sent on its `connection`. `certificate`, `valid_from`: the name in that
-    connection's certificate and the start of its validity in Unix seconds, by which the leader recognises a revoked one."""
+    connection's certificate and the start of its validity in Unix seconds, by which the leader recognises a revoked one.
+    `rights`: the `Rights` of that certificate. A follower of 0.8.0 knows none, and lets every client do everything."""
 
     connection: int
     owner: str
@@ -545,6 +562,7 @@ class FromClient:
     tunnel: int
     number: int
     body: bytes
+    rights: int = int(Rights.OPERATOR)
 
 
 @register(51)

@@ -19,6 +19,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 lazy import msvcrt  # Windows only
+lazy import pwd  # not on Windows
 
 type Opener = Callable[[Path, int], AbstractContextManager[int]]
 """Takes a path and the flags of `os.open`, and provides a descriptor."""
@@ -27,6 +28,18 @@ type Opener = Callable[[Path, int], AbstractContextManager[int]]
 def cores() -> int:
     """Return how many CPU cores this process may use."""
     return os.process_cpu_count() or 1
+
+
+def user_id(name: str) -> int | None:
+    """Return the number of an account, given its name or its number. None if this machine has no account of that name."""
+    if name.isascii() and name.isdigit():
+        return int(name)
+    if sys.platform == "win32":
+        return None
+    try:
+        return pwd.getpwnam(name).pw_uid
+    except KeyError, ValueError:
+        return None
 
 
 def _sync(path: Path, flags: int) -> None:

@@ -26,6 +26,7 @@ from node.io.security import certificates, keys
 from node.io.security.certificates import LONGEST_DAYS
 from node.io.security.names import ClusterId
 from node.io.security.revocation import REVOKED, read_revoked
+from node.protocol import Rights
 from node.ranking.switching import first_command, of_new_cluster
 from node.storage.journal import Journal
 from node.storage.segment import Identity
@@ -82,25 +83,26 @@ class ClusterFolder:
 
     def create_certificates(self, nodes: Mapping[str, Sequence[str]], clients: Sequence[str]) -> None:
         """Create the authority, and certificates that expire on different days. `nodes`: node -> the names and addresses that
-        HTTP clients use for it. Raises CertificateError."""
+        HTTP clients use for it. The clients are operators. Raises CertificateError."""
         certificates.create_authority(self.authority, self.cluster)
-        self.certify_all(nodes, clients)
+        self.certify_all(nodes, dict.fromkeys(clients, Rights.OPERATOR))
 
-    def certify_all(self, nodes: Mapping[str, Sequence[str]], clients: Sequence[str]) -> None:
-        """Like `create_certificates`, with the authority that the folder has."""
+    def certify_all(self, nodes: Mapping[str, Sequence[str]], clients: Mapping[str, Rights]) -> None:
+        """Like `create_certificates`, with the authority that the folder has. `clients`: client -> what it may do."""
         count = len(nodes) + len(clients)
         for number, (node, hosts) in enumerate(nodes.items()):
             self.certify_node(node, hosts, certificates.days_of(number, count))
-        for number, client in enumerate(clients, len(nodes)):
-            self.certify_client(client, certificates.days_of(number, count))
+        for number, (client, rights) in enumerate(clients.items(), len(nodes)):
+            self.certify_client(client, rights, certificates.days_of(number, count))
 
     def certify_node(self, name: str, hosts: Sequence[str] = LOOPBACK, days: float = LONGEST_DAYS) -> None:
         """Write a node's certificate and key. Raises CertificateError."""
         certificates.issue_node(self.authority, self.node_folder(name), self.cluster, name, hosts, days=days)
 
-    def certify_client(self, name: str, days: float = LONGEST_DAYS) -> None:
+    def certify_client(self, name: str, rights: Rights = Rights.OPERATOR, days: float = LONGEST_DAYS) -> None:
         """Write a client's certificate and key. Raises CertificateError."""
-        certificates.issue_client(self.authority, self.client_folder(name), self.cluster, self.client_name(name), days=days)
+        home = self.client_folder(name)
+        certificates.issue_client(self.authority, home, self.cluster, self.client_name(name), rights=rights, days=days)
 
     def create_signing_key(self, name: str) -> str:
         """Write the key with which a BFT node signs. Returns its public key in hexadecimal."""

@@ -1,6 +1,6 @@
-"""Renews and revokes the TLS certificates of a cluster, for `ridethrough cluster certificates`. The cluster is a local one, or
-one on several machines (`node.admin.deployment.files`). In the second case, the operator must then copy the changed files to
-these machines.
+"""Issues, renews and revokes the TLS certificates of a cluster, for `ridethrough cluster certificates`. The cluster is a local
+one, or one on several machines (`node.admin.deployment.files`). In the second case, the operator must then copy the changed
+files to these machines.
 
 The functions raise ClusterError, except `first_end` and `end_of_client`. The cluster may be running or stopped, and
 certificates may have expired: only files are read and written. Running nodes notice the changes.
@@ -16,16 +16,20 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TypedDict
 
+from node.admin import client_files
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import ClusterFolder, node_names
-from node.io.durable_file import exclusive
+from node.admin.folder import PRIVATE, ClusterFolder, node_names
+from node.io.config.config import ConfigError
+from node.io.durable_file import exclusive, new_folder
 from node.io.file_lookup import exists, glob
 from node.io.security import certificates, renewal
 from node.io.security.certificates import AUTHORITY, BACKDATED, CERTIFICATE, KEY, LONGEST_DAYS, CertificateError
 from node.io.security.credentials import WARN_DAYS
+from node.io.security.names import NAME_FORM, is_name
 from node.io.security.revocation import REVOKED, read_revoked, write_revoked
+from node.protocol import Rights
 
 
 class CertificateEntry(TypedDict):
@@ -33,6 +37,8 @@ class CertificateEntry(TypedDict):
 
     name: str
     """`role/name` or `authority`."""
+    rights: str | None
+    """Of a client: `monitoring`, `application` or `operator`."""
     days_left: int
     """Whole days; negative after it has expired."""
     not_before: str
@@ -123,6 +129,27 @@ def end_of_client(certificate: Path) -> str:
     return f"this client's certificate expires in {days} days{advice}"
 
 
+def issue(cluster: Certified, name: str, rights: Rights) -> CertificateEntry:
+    """Make the folder `clients/NAME` for a new client, completely or not at all."""
+    if not is_name(name):
+        raise ClusterError(f"{name!r} is not a client's name; it must be {NAME_FORM}")
+    folder, certified_name = cluster.client_folder(name), cluster.client_name(name)
+    source = cluster.client_folder(deployment.OPERATOR) if cluster.elsewhere else cluster.folder
+
+    with exclusive(cluster.authority):
+        revoked = _revoked(cluster)
+        # The new certificate could begin early enough to count as revoked.
+        if exists(folder) or f"client/{certified_name}" in revoked:
+            raise ClusterError(f"the cluster has had a client {name!r} already, and its rights never change; choose another name")
+        try:
+            with new_folder(folder, mode=PRIVATE) as home:
+                certificates.issue_client(cluster.authority, home, cluster.cluster, certified_name, rights=rights)
+                client_files.copy_public(source, home)
+            return _entry(f"client/{certified_name}", folder / CERTIFICATE, revoked)
+        except (CertificateError, ConfigError) as error:
+            raise ClusterError(str(error), FAILED) from None
+
+
 def renew(cluster: Certified, names: Sequence[str] = (), namespace: str | None = None, domain: str | None = None) -> Renewal:
     """Renew the certificates of nodes and clients (default: all). Also renews the authority's if it could expire before them.
     Pods in Kubernetes get the names that they lack; for `namespace` and `domain`, see `kubernetes.dns_names`."""
@@ -204,7 +231,7 @@ def _revocation_list(cluster: Certified) -> Path:
 def _holders(cluster: Certified) -> dict[str, Path]:
     """Return the path of each certificate, by `role/name`."""
     found = {f"node/{node}": cluster.node_folder(node) / CERTIFICATE for node in cluster.nodes}
-    for path in glob(cluster.folder / "clients", f"*/{CERTIFICATE}"):
+    for path in glob(cluster.folder / "clients", f"[!.]*/{CERTIFICATE}"):
         found[f"client/{cluster.client_name(path.parent.name)}"] = path
     return found
 
@@ -223,6 +250,7 @@ def _entry(name: str, path: Path, revoked: dict[str, int]) -> CertificateEntry:
     left = (ends - datetime.now(UTC).timestamp()) / 86_400
     return {
         "name": name,
+        "rights": certificates.inspect(path).rights.name.lower() if name.startswith("client/") else None,
         "days_left": math.floor(left),
         "not_before": datetime.fromtimestamp(begins, UTC).isoformat(),
         "not_after": datetime.fromtimestamp(ends, UTC).isoformat(),

@@ -20,7 +20,7 @@ from consensus import wire
 from consensus.core import NodeId
 from consensus.marks import sometimes
 from node.effects import Connection, Effects
-from node.protocol import FromClient, FromLeader, Goodbye, OpenSession, Ping, Pong, Submit, ToClient, ToLeader
+from node.protocol import FromClient, FromLeader, Goodbye, OpenSession, Ping, Pong, Rights, Submit, ToClient, ToLeader
 from node.replica.clients import Clients
 from node.requests.replies import in_frames, is_mistake
 from node.shares import Shares
@@ -42,8 +42,9 @@ class Forwarder:
 
     def __init__(self, first_number: int) -> None:
         """`first_number`: connections are numbered from here on. It must be higher than the numbers before the last restart."""
-        self.certificate_of: Callable[[Any], tuple[str, int]] = lambda connection: ("", 0)
-        """Returns the name in the certificate of a connection, and when its validity began. A shell with TLS replaces it."""
+        self.certificate_of: Callable[[Any], tuple[str, int, int]] = lambda connection: ("", 0, int(Rights.OPERATOR))
+        """Returns the name in the certificate of a connection, when its validity began, and its `Rights`. A shell with TLS
+        replaces it."""
         self._last_number = first_number
         self._keys: dict[Connection, tuple[int, str]] = {}
         self._connections: dict[tuple[int, str], Connection] = {}
@@ -56,7 +57,7 @@ class Forwarder:
             self._keys[connection] = (self._last_number, owner)
             self._connections[self._last_number, owner] = connection
         number, _ = self._keys[connection]
-        certificate, valid_from = self.certificate_of(connection)
+        certificate, valid_from, rights = self.certificate_of(connection)
         passed = FromClient(
             connection=number,
             owner=owner,
@@ -65,6 +66,7 @@ class Forwarder:
             tunnel=message.tunnel,
             number=message.number,
             body=message.body,
+            rights=rights,
         )
         effects.bulk.append((message.leader, passed))
 
@@ -107,6 +109,9 @@ class TunnelEnds:
     def __init__(self, clients: Clients) -> None:
         self.is_revoked: Callable[[str, int], bool] = lambda certificate, valid_from: False
         """Whether this node knows that a certificate is revoked. A shell with TLS replaces it."""
+        self.screen: Callable[[Any, int], tuple[Any, Any]] = lambda request, rights: (request, None)
+        """Returns what a client with these `Rights` may have done of a request, and the reply that refuses the rest. Either may
+        be None. A shell with TLS replaces it."""
         self.open: dict[tuple[NodeId, int, str], TunnelEnd] = {}
         """(follower, its number for the connection, owner) -> the tunnel on that connection; least recently used first."""
         self._clients = clients
@@ -140,7 +145,11 @@ class TunnelEnds:
             effects.clients.append((end, Pong(request.stamp)))
         else:
             sometimes("a write arrives through a follower")
-            self._clients.receive(end, request, now, end.owner, effects)
+            permitted, refusal = self.screen(request, message.rights)
+            if refusal is not None:
+                effects.clients.append((end, refusal))
+            if permitted is not None:
+                self._clients.receive(end, permitted, now, end.owner, effects)
 
     def send_replies(self, now: int, effects: Effects) -> None:
         """Turn the replies in `effects` that are for tunnels into messages to their followers."""

@@ -1,7 +1,7 @@
 """Serves the dashboard's page, and carries out what is switched there.
 
 The connections are handled by the same HTTP server code that nodes use, which limits their number. This module maps paths to
-answers, and refuses requests that pages of other sites send.
+answers, and refuses the requests of other accounts, and those that pages of other sites send.
 """
 
 import secrets
@@ -23,6 +23,8 @@ from node.io.http.listen import HttpServer
 from node.io.http.origin import Foreign, Origins
 from node.io.http.parameters import check_text, read_json_object
 from node.io.http.wire import HttpError, Response, bad_request, json_response
+from node.io.security import accounts
+from node.protocol import Rights
 from sim import report
 from sim.dashboard.feed import Feed
 from sim.local.folder.ports import HOST
@@ -77,6 +79,8 @@ class Dashboard:
     async def answer(self, request: Request) -> Response:
         """Return the response to a request. Errors become error responses."""
         try:
+            if request.rights != Rights.OPERATOR:
+                raise HttpError(403, accounts.refusal("the cluster's cluster.toml"), "wrong_account")
             self._origins.check(request.head.headers)
             response = await self._respond(request)
         except Foreign as error:
@@ -142,9 +146,10 @@ async def listen(port: int | None, default: int) -> list[trio.SocketListener]:
 async def serve(
     dashboard: Dashboard,
     listeners: Sequence[trio.SocketListener],
+    further_accounts: Sequence[str] = (),
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Answer requests until cancelled."""
+    """Answer requests until cancelled. `further_accounts`: see `accounts.Accounts`."""
     address = Address(HOST, listeners[0].socket.getsockname()[1])
     server = HttpServer(
         state=_Service(),
@@ -153,5 +158,6 @@ async def serve(
         address=address,
         tls=None,
         listeners=listeners,
+        further_accounts=further_accounts,
     )
     await server.run(task_status)

@@ -55,6 +55,7 @@ def load(folder: Path) -> Source:
         supervisor=Control(cluster.folder),
         local_peculiarities={
             "the network ({}); the new cluster uses the relay": [] if cluster.network == RELAY else [cluster.network],
+            "http_accounts ({})": cluster.http_accounts,
             **{f"edits of nodes/{one.id}/config.toml ({{}})": layout.edited_keys(cluster, one) for one in cluster.nodes},
         },
     )

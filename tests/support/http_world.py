@@ -13,7 +13,7 @@ from node.io.client.types import Result
 from node.io.http.api import App
 from node.io.http.calls import Request
 from node.io.http.wire import Head
-from node.protocol import Answer, Consistency, QueryRefused
+from node.protocol import Answer, Consistency, QueryRefused, Rights
 from node.ranking import queries
 from node.ranking.commands import Status, encode_result
 from node.replica.finality import NoProof, Proof
@@ -47,7 +47,7 @@ async def request(
     data = body if isinstance(body, bytes) else _written(body)
     path, _, query = path.partition("?")
     head = Head(method, path, query, {"host": "127.0.0.1", **(headers or {})}, len(data))
-    response = await app.answer(Request(head, data, caller, waited, left))
+    response = await app.answer(Request(head, data, caller, waited, left, Rights.OPERATOR))
     lines = response.render(keep_alive=True).partition(b"\r\n\r\n")[0].decode().split("\r\n")[1:]
     return Reply(response.status, dict(line.split(": ", 1) for line in lines), response.body)
 

@@ -48,7 +48,7 @@ class Source:
 
     def peculiarities(self, members: Membership) -> list[str]:
         """Describe what belongs to single nodes or to the authority of the cluster. A recovered cluster has new ones."""
-        usual_clients = [DEFAULT_CLIENT] if self.supervisor else [DEFAULT_CLIENT, OPERATOR, PROBE]
+        usual_clients = [DEFAULT_CLIENT] if self.supervisor else [DEFAULT_CLIENT, OPERATOR, deployment.MONITORING, PROBE]
         clients = sorted(path.name for path in glob(self.files.folder / "clients", "*") if path.name not in usual_clients)
         lists = {
             "witnesses ({}); `add --witness` adds one": self.witnesses,

@@ -5,8 +5,9 @@ The folder has these parts:
 - `ca/`: the certificate authority. It stays with the operator.
 - `nodes/n1/` and so on: all that belongs to one node. `config.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`, and `data/`
   with an empty journal; with BFT also `signing.pem`
-- `clients/default/`: all that a client needs. `client.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`; with BFT also
+- `clients/default/`: all that an application needs. `client.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`; with BFT also
   `committees/`
+- `clients/monitoring/`: the same, with a certificate that may only read metrics and the status. Folders of 0.8.0 lack it.
 - `clients/operator/`: the same, for the only client that may change the members. It stays with the operator.
 - `committees/`: with BFT, once the members have changed: all committees so far (`node.io.config.committees`). The folders of
   nodes and clients have copies. The newest one decides who the members are, because a node's `config.toml` is never rewritten.
@@ -59,12 +60,16 @@ from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, AUTHORITY, CERTIFICATE, KEY, CertificateError
 from node.io.security.names import is_name
 from node.io.security.revocation import REVOKED, write_revoked
+from node.protocol import Rights
 from node.storage import first_state
 from node.version import VERSION
 
 OPERATOR: Final = "operator"
 """Name of the client that may change the members."""
-_CLIENTS: Final = (DEFAULT_CLIENT, OPERATOR)
+MONITORING: Final = "monitoring"
+_CLIENTS: Final = {DEFAULT_CLIENT: Rights.APPLICATION, OPERATOR: Rights.OPERATOR, MONITORING: Rights.MONITORING}
+"""The clients of a new cluster."""
+_REQUIRED_CLIENTS: Final = (DEFAULT_CLIENT, OPERATOR)
 README: Final = "README.txt"
 COMMITTEE_FILE: Final = "committee.toml"
 PORT: Final = 7101
@@ -230,14 +235,15 @@ def write_folder(
                 warnings = _complete_node(made, member, platform)
             if add_state is not None:
                 add_state(made)
-            for client in _CLIENTS:
+            for client in _REQUIRED_CLIENTS:
                 for name in dict.fromkeys((AUTHORITY, made.trusted)):
                     shutil.copy(made.authority / name, made.client_folder(client))
             _describe(made, platform)
             if made.protocol == BFT:
                 own_config, _ = config_file.load(made.node_folder(made.own_members[0].id) / CONFIG, check_files=False)
-                for client in _CLIENTS:
+                for client in _REQUIRED_CLIENTS:
                     committees.save_lineage(made.client_folder(client) / committees.FOLDER, committees.lineage_of(own_config))
+            client_files.copy_public(made.client_folder(OPERATOR), made.client_folder(MONITORING))
     except CertificateError as error:
         raise ClusterError(str(error), FAILED) from None
     return dataclasses.replace(made, folder=plan.folder), warnings
@@ -435,7 +441,7 @@ def drop_node(made: Deployment, name: str, platform: Platform, remaining: Collec
 
 def distribute(folder: Path) -> None:
     """Update the copies of the authority's certificate and of the list of revoked certificates in all node and client folders."""
-    for home in [*glob(folder / "nodes", "[!.]*"), *(folder / "clients").iterdir()]:
+    for home in [*glob(folder / "nodes", "[!.]*"), *glob(folder / "clients", "[!.]*")]:
         for name in (AUTHORITY, REVOKED):
             if exists(home / name):
                 replace(home / name, (folder / "ca" / name).read_bytes(), 0o644)
@@ -488,7 +494,7 @@ def _describe(made: Deployment, platform: Platform) -> None:
         values |= {"lie": made.lie, "hash": made.settings.get("storage", {}).get("hash")}
     text = documents.dump({**values, "members": member_tables(made.members)})
     platform.add_files(made)
-    usual = [made.client_folder(client) / CLIENT_FILE for client in _CLIENTS]
+    usual = [made.client_folder(client) / CLIENT_FILE for client in _REQUIRED_CLIENTS]
     further = [path for path in client_files.of_cluster(made) if path not in usual]
     for path in further:
         client_files.set_members(path, made.members, made.lie if made.has_committee else None)
@@ -498,7 +504,7 @@ def _describe(made: Deployment, platform: Platform) -> None:
             for path in (*usual, *further):
                 replace(path.with_name(REVOKED), (made.authority / REVOKED).read_bytes(), 0o644)
     # `load` reads the operator's file, so that one comes last. Until then, the change has not happened.
-    for client in (DEFAULT_CLIENT, OPERATOR):
+    for client in _REQUIRED_CLIENTS:
         replace(made.client_folder(client) / CLIENT_FILE, text.encode())
 
 
@@ -584,6 +590,17 @@ def introduction(deployment: Deployment) -> str:
     if deployment.has_committee:
         lines.append("Back up this folder, without nodes/*/data, and keep it secret.")
     return "\n".join(lines)
+
+
+def about_clients(deployment: Deployment, privileges: str) -> str:
+    """Return the lines of the operator's README.txt that say who gets which client's folder."""
+    monitoring = "for Prometheus: this client may only read metrics and the status"
+    if not exists(deployment.client_folder(MONITORING)):
+        monitoring = f"for Prometheus; make it with `ridethrough cluster certificates issue {MONITORING} monitoring --folder .`"
+    return f"""\
+clients/default/     for programs that use the cluster
+clients/monitoring/  {monitoring}
+clients/operator/    for you: this client may also {privileges}"""
 
 
 def fill(template: str, **values: Any) -> str:

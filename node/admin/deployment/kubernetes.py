@@ -13,7 +13,16 @@ from pathlib import Path
 from typing import Any, Final
 
 from node import cache
-from node.admin.deployment.files import COMMITTEE_FILE, CREDENTIALS, README, Deployment, copy_program, fill, introduction
+from node.admin.deployment.files import (
+    COMMITTEE_FILE,
+    CREDENTIALS,
+    README,
+    Deployment,
+    about_clients,
+    copy_program,
+    fill,
+    introduction,
+)
 from node.admin.errors import ClusterError
 from node.admin.folder import CONFIG, SIGNING_KEY
 from node.io.config.config import Address, Limits, Member
@@ -22,6 +31,7 @@ from node.io.file_lookup import exists
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, CERTIFICATE, KEY
 from node.io.security.tls_files import key_of
+from node.protocol import Rights
 from node.storage.journal import segment_name
 
 NAME: Final = "ridethrough"
@@ -106,7 +116,7 @@ class Kubernetes:
 
     def add_files(self, deployment: Deployment) -> None:
         """Write the manifests, the folder of the image, the script that restarts the pods, and a README.txt."""
-        deployment.certify_client(PROBE)
+        deployment.certify_client(PROBE, Rights.MONITORING)
         folder = deployment.folder
         write_secrets(folder, [member.id for member in deployment.own_members])
         (folder / FIRST_START).write_text(json.dumps(first_start(deployment), indent=1), encoding="utf-8")
@@ -265,11 +275,9 @@ certificates have expired, or if you accept that it stops for a while, restart w
         restart, about_restart = restart_all, "This cluster needs every node for a quorum, so it stops during a restart."
     binary_clients = "Clients of the binary protocol must run in the pods' namespace."
     whose_keys = "all nodes"
-    operator = "for changes of the members, which are not possible in Kubernetes yet"
     after_loss = ""
     if deployment.has_committee:
         after_loss = " Once the ConfigMap is gone, such a node rejoins by itself."
-        operator = "for you: this client may also download backups"
     if deployment.own:
         address = deployment.own_members[0].address
         binary_clients = f"The other operators and all clients must reach the service {NAME}-member at {address}."
@@ -306,9 +314,8 @@ mend it first, as docs/how-to/upgrade-a-cluster.md says. Then run:
 
 {about_restart}
 
-{MANIFESTS}   has no secrets, and may be changed and kept in a repository.
-{SECRETS}       has the keys of {whose_keys}.
-clients/default/   for programs that use the cluster
-clients/operator/  {operator}
-ca/                makes certificates for this cluster. Keep ca-key.pem secret, and never copy it to Kubernetes.
+{MANIFESTS}     has no secrets, and may be changed and kept in a repository.
+{SECRETS}         has the keys of {whose_keys}.
+{about_clients(deployment, "export, configure and download backups")}
+ca/                  makes certificates for this cluster. Keep ca-key.pem secret, and never copy it to Kubernetes.
 """

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from node.admin.deployment import install
-from node.admin.deployment.files import README, Deployment, copy_program, fill, introduction
+from node.admin.deployment.files import README, Deployment, about_clients, copy_program, fill, introduction
 from node.admin.deployment.install import UNIT
 from node.admin.folder import BATTERY
 from node.io.config.config import Member
@@ -105,7 +105,6 @@ def _changing(deployment: Deployment) -> str:
 
 def _readme(deployment: Deployment) -> str:
     copies = "".join(f"    {copy_command(member)}\n" for member in deployment.own_members)
-    privilege = "change the members and download backups" if deployment.has_committee else "change the members"
     return f"""\
 {introduction(deployment)}
 
@@ -123,7 +122,6 @@ Whenever a node's folder has changed, copy it to its host and run install.py aga
 - `ridethrough cluster deploy . --update` puts the program of a newer release into the folders. That restarts each node, so wait
   between two hosts until `ridethrough cluster status --folder .` shows that the node has caught up.
 {_changing(deployment)}
-clients/default/   for programs that use the cluster
-clients/operator/  for you: this client may also {privilege}
-ca/                makes certificates for this cluster. Keep ca-key.pem secret, and never copy it to a host.
+{about_clients(deployment, "export, configure, download backups and change the members")}
+ca/                  makes certificates for this cluster. Keep ca-key.pem secret, and never copy it to a host.
 """

@@ -35,7 +35,18 @@ from node.io.client.types import (
     Signing,
     code_name,
 )
-from node.protocol import NOT_ALL_UPGRADED, Code, Introduce, Leader, Outcome, Refused, SessionOpened, SignedOpen, SignedSubmit
+from node.protocol import (
+    NOT_ALL_UPGRADED,
+    NOT_PERMITTED,
+    Code,
+    Introduce,
+    Leader,
+    Outcome,
+    Refused,
+    SessionOpened,
+    SignedOpen,
+    SignedSubmit,
+)
 from node.state.signed_requests import BUNDLE_BYTES, SUFFIXES, open_statement, submit_statement
 
 _BUNDLE_COMMANDS: Final = 4096
@@ -250,6 +261,8 @@ class SessionOpening:
         """The nodes that were asked, with the session number that each reported (None: no report yet)."""
         self._too_low: dict[str, None] = {}
         """Nodes that have refused the request because its nonce is too low."""
+        self._forbidden: dict[str, None] = {}
+        """Nodes that have refused it because of the client's certificate."""
         self._renew_at = 0.0
         self._message: SignedOpen | None = None
         self._sent_over: dict[str, Channel] = {}
@@ -324,6 +337,15 @@ class SessionOpening:
         self.ask_after = min(self.ask_after, now + wait)
         return True
 
+    def on_forbidden(self, node: str) -> bool:
+        """A node says that this client may not write. Returns whether enough nodes have said so; the request then ends."""
+        self._forbidden[node] = None
+        if len(self._forbidden) < self._need:
+            return False
+        self.attempts = 0
+        self._restart(self.nonce + 1, 0.0)
+        return True
+
     def change_committee(self, need: int) -> None:
         """Ask the new committee, of which `need` members must agree. The nonce stays, because the session may be open already."""
         self._need = need
@@ -339,6 +361,7 @@ class SessionOpening:
         self._reports.clear()
         self._sent_over.clear()
         self._too_low.clear()
+        self._forbidden.clear()
 
 
 class BftWrites(Commands):
@@ -773,6 +796,9 @@ class BftWrites(Commands):
             return
         if not self.opening.in_progress:
             self._wake()
+        elif message.reason.startswith(NOT_PERMITTED):
+            if self.opening.on_forbidden(channel.node):
+                self._fail_unsent(message.reason)
         elif message.code in _SWITCH_AT_ONCE and channel.node == self.leader:
             self._switch(now, f"{channel.node}: {code_name(message.code)}: {message.reason}")
 

@@ -272,6 +272,12 @@ class Commands:
         for pending in waiting:
             self._give_up(pending, reason)
 
+    def _fail_unsent(self, reason: str) -> None:
+        """Fail the commands that wait for a session, because this client may not open one."""
+        waiting, self._unsent = self._unsent, deque()
+        for pending in waiting:
+            pending.fail(BadCommand(reason))
+
     def disown(self, reason: str) -> None:
         """In a forked child: accept no more commands. The unsettled ones are the parent's, which goes on sending them and calls
         their callbacks. No task is woken, because their loop may not exist here."""

@@ -33,7 +33,7 @@ from node.io.client.types import (
     Settings,
     code_name,
 )
-from node.protocol import Code, FromLeader, Leader, OpenSession, Outcome, Refused, SessionOpened, Submit
+from node.protocol import NOT_PERMITTED, Code, FromLeader, Leader, OpenSession, Outcome, Refused, SessionOpened, Submit
 
 _FRAME_BYTES: Final = 1 << 20
 _FRAME_COMMANDS: Final = 4096
@@ -328,6 +328,10 @@ class RaftWrites(Commands):
             if message.request != self._session_request:
                 return
             self._session_request_channel = None
+            if message.reason.startswith(NOT_PERMITTED):
+                self._session_attempts, self._session_retry_at = 0, now
+                self._fail_unsent(message.reason)
+                return
             self._session_problem = f"; no session was opened: {channel.node}: {code_name(message.code)}: {message.reason}"
             self._session_retry_at = now + self._resend_wait(self._session_attempts)
             self._follow_hint(channel, message)

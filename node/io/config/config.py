@@ -293,6 +293,8 @@ class NodeConfig:
     http_names: tuple[Word, ...] = ()
     """Host names that HTTP requests may use for this node, besides the host in `http` and loopback names (see
     `node.io.http.origin`)."""
+    http_accounts: tuple[Word, ...] = ()
+    """Further accounts of this machine that may use plain HTTP (`node.io.security.accounts`)."""
     founders: tuple[Word, ...] = ()
     """The members with which the cluster began (Raft), in the text form of `consensus.raft.membership`. By default, all
     `members`. Never change this setting: later changes of the members are in the log."""

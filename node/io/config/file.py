@@ -17,7 +17,7 @@ from node.io.config.config import BY_NAMES, EPOCH, EVERY_HOST, RAFT, Address, Co
 from node.io.documents import read_toml
 from node.io.file_lookup import why_no_file
 from node.io.schema import Reader, Whole, must_be
-from node.io.security import keys, tls_files
+from node.io.security import accounts, keys, tls_files
 
 FORMAT: Final = 1
 """Version of a node's configuration and of `client.toml`. It is not written into them, because released nodes and clients refuse
@@ -41,6 +41,7 @@ def load(path: Path, *, check_files: bool = True) -> tuple[NodeConfig, list[str]
         raise ConfigError(path, problems)
     if check_files:
         _check_tls_files(config, problems, warnings)
+        warnings += [f"http_accounts: this machine has no account {name!r}" for name in accounts.unknown(config.http_accounts)]
         if config.committee is not None:
             _check_signing_key(config.committee.key, config.me, problems, warnings)
     if problems:

@@ -27,7 +27,9 @@ from node.io.http.routes import manage, models, ranking, raw, status, test_model
 from node.io.http.slots import Busy, RequestSlots
 from node.io.http.wire import OPENAPI, HttpError, Response, bad_request, compress, split_path, unavailable, unpack_body
 from node.io.monitoring.metrics import Metrics
+from node.io.security import accounts, rights
 from node.io.security.credentials import Credentials
+from node.protocol import Rights
 lazy from node.io.http import openapi
 
 __all__ = ["App", "Backend", "Limits", "serve_http"]
@@ -51,6 +53,7 @@ async def serve_http(
     tls: Credentials | TlsFiles | None,
     *,
     names: Iterable[str] = (),
+    further_accounts: Sequence[str] = (),
     metrics: Metrics | None = None,
     limits: Limits | None = None,
     listeners: Sequence[trio.SocketListener] = (),
@@ -62,9 +65,10 @@ async def serve_http(
     `backend`: the node that requests are passed to. `listen`: the address to bind. `tls`: if given, the server speaks HTTPS only,
     and every client must show a client certificate of this cluster, signed by the authority `tls.ca`. Without `tls`, the server
     speaks plain HTTP, which is allowed on loopback addresses only. `names`: host names of this node, besides `localhost` and
-    those in its certificate. `metrics`: counts the requests; GET /metrics also copies the replica's status into it. `limits`:
-    limits on requests, connections and waiting times. `listeners`: sockets already bound to `listen`, which this function takes
-    over. If the caller binds them early, clients that connect while this module is still loading wait instead of being refused.
+    those in its certificate. `further_accounts`: who may use plain HTTP besides this process's account (`accounts.Accounts`).
+    `metrics`: counts the requests; GET /metrics also copies the replica's status into it. `limits`: limits on requests,
+    connections and waiting times. `listeners`: sockets already bound to `listen`, which this function takes over. If the caller
+    binds them early, clients that connect while this module is still loading wait instead of being refused.
 
     Raises ConfigError for plain HTTP on an address that is not loopback, CertificateError for unusable certificate files, and
     OSError if the server cannot listen."""
@@ -80,6 +84,7 @@ async def serve_http(
         address=listen,
         tls=tls,
         listeners=listeners,
+        further_accounts=further_accounts,
         direct_responses=app.direct.responses,
     )
     await server.run(task_status, background)
@@ -104,6 +109,7 @@ class _BoundRoute:
     """The segments of `template`."""
     handler: Handler
     slots: RequestSlots
+    rights: Rights
     writes: bool
     url_parameters: tuple[str, ...]
     conditions: tuple[str, ...]
@@ -125,6 +131,12 @@ class _BoundRoute:
         return found
 
 
+def _forbidden(route: _BoundRoute, request: Request) -> HttpError:
+    if request.caller:
+        return HttpError(403, rights.refusal(f"{route.method} {route.template}", route.rights, request.rights), "not_permitted")
+    return HttpError(403, accounts.refusal("a local cluster's cluster.toml, or else of the node's config.toml"), "wrong_account")
+
+
 class App:
     """Finds the handler of a request and returns its response."""
 
@@ -137,7 +149,7 @@ class App:
         self.direct = DirectRanking(state, self._origins)
         self._document: bytes | None = None  # the OpenAPI document, once it has been requested
         slots = {"reads": state.reads, "waits": state.waits, "checks": state.checks}
-        routes = [*_routes_of(backend), Route("GET", "/openapi.json", self._describe, "checks")]
+        routes = [*_routes_of(backend), Route("GET", "/openapi.json", self._describe, "checks", Rights.MONITORING)]
         self._routes = [
             _BoundRoute(
                 method=route.method,
@@ -145,6 +157,7 @@ class App:
                 parts=tuple(route.template[1:].split("/")),
                 handler=route.handler,
                 slots=slots[route.slots],
+                rights=route.rights,
                 writes=route.slots == "waits",
                 url_parameters=route.url_parameters,
                 conditions=route.conditions,
@@ -172,6 +185,8 @@ class App:
             self._origins.check(request.head.headers)
             route, path = self._route(request)
             template = route.template
+            if request.rights < route.rights:
+                raise _forbidden(route, request)
             response = await self._respond(route, path, request)
         except HttpError as error:
             popular = self.overload.popular_items(request.head, request.body) if error.code in _OVERLOADED else None

@@ -29,7 +29,7 @@ from node.io.http.parameters import read_json_object
 from node.io.http.slots import Busy, RequestSlots
 from node.io.http.wire import JSON, RETRY_AFTER, Head, HttpError, Response, unavailable
 from node.io.monitoring.metrics import Metrics
-from node.protocol import Answer, Code, Consistency, QueryRefused
+from node.protocol import Answer, Code, Consistency, QueryRefused, Rights
 from node.replica.finality import Proof
 from node.requests.queries import OWN, Read
 
@@ -109,6 +109,8 @@ class Request:
     """Seconds that the request waited in the kernel before this process read it."""
     has_disconnected: Callable[[], bool]
     """Returns whether the client has disconnected."""
+    rights: Rights
+    """Those of the client's certificate or, for plain HTTP, of its account."""
 
 
 @dataclass(slots=True)
@@ -216,6 +218,7 @@ class Call:
         self.path = path
         self.body = request.body
         self.caller = request.caller
+        self.rights = request.rights
         self._arrived = trio.current_time() - request.waited
         self._request = request
         self._slots = slots
@@ -280,6 +283,8 @@ class Route(NamedTuple):
     handler: Handler
     slots: Literal["reads", "waits", "checks"]
     """The limit that its requests count towards (`Limits`). The routes that write are those with `waits`."""
+    rights: Rights
+    """What a client needs to use it."""
     url_parameters: tuple[str, ...] = ()
     """The parameters that the handler reads from the URL. Others are reported as ignored."""
     conditions: tuple[str, ...] = ()

@@ -11,6 +11,7 @@ import trio
 
 from node.io.http.wire import MAX_HEAD_BYTES, Head, WireError, parse_head
 from node.io.security.tls import TlsStream
+from node.protocol import Rights
 
 READ_BYTES: Final = 1 << 16
 """Maximum number of bytes read from a socket at once."""
@@ -58,6 +59,8 @@ class HttpConnection:
         self.tls: TlsStream | None = None
         self.caller = ""
         """`client/NAME` from the client's certificate; empty for plain HTTP, which has no certificates."""
+        self.rights = Rights.PROBE
+        """Those of that certificate or, for plain HTTP, of the client's account."""
         self.scope = trio.CancelScope(shield=True)
         """Cancels the task that serves this connection. It is shielded, so that a request in progress can finish within
         `Limits.drain_s` after the HTTP server has been stopped."""

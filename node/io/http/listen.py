@@ -15,8 +15,9 @@ import socket
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
 from types import TracebackType
-from typing import Final, Protocol, Self
+from typing import Any, Final, Protocol, Self
 
 import structlog
 import trio
@@ -27,9 +28,11 @@ from node.io.http.connection import Disconnected, HttpConnection, IdleWatch, has
 from node.io.http.limits import Limits
 from node.io.http.wire import RETRY_AFTER, Head, HttpError, Response, WireError
 from node.io.logs import RateLimitedLog
+from node.io.security.accounts import Accounts
 from node.io.security.certificates import Identity
 from node.io.security.credentials import Credentials
 from node.io.security.tls import HandshakeError, handshake, peer_identity
+from node.protocol import Rights
 
 BACKLOG: Final = 4096
 """Maximum number of connections that the kernel queues until they are accepted."""
@@ -65,6 +68,9 @@ type OverloadResponse = Callable[[Head, bytes, float, str], bytes]
 busy to handle the request, returns a complete response: popular items, or a refusal. Otherwise returns b"". It must be fast,
 because an overloaded node answers most requests in this way. The connection stays open, because a new one would take longer than
 the response."""
+
+type Accepted = tuple[socket.socket, tuple[Any, ...]]
+"""A new connection, and the address of its client."""
 
 type Offer = tuple[Head, bytes, float]
 """A request's head, its body, and the seconds since it arrived."""
@@ -117,17 +123,17 @@ class Acceptor:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self._socket.close()
 
-    async def accept(self) -> list[socket.socket]:
+    async def accept(self) -> list[Accepted]:
         """Wait for new connections and return them, oldest first. The list may be empty. Listens again first if `stop_listening`
         was called. Stops listening afterwards if the node is overloaded. Raises OSError if the listening socket is unusable."""
         if self._has_stopped and not self._listen_again():
             await trio.sleep(ERROR_PAUSE_S)
             return []
         await trio.lowlevel.wait_readable(self._socket)
-        new: list[socket.socket] = []
+        new: list[Accepted] = []
         try:
             while len(new) < self._most:
-                new.append(self._socket.accept()[0])
+                new.append(self._socket.accept())
         except BlockingIOError, ConnectionAbortedError:
             pass
         except OSError as error:
@@ -137,7 +143,7 @@ class Acceptor:
             if not new:
                 await trio.sleep(ERROR_PAUSE_S)
         # Connections that arrived before this object was created have waited for the node's start, which is no sign of overload.
-        late = bool(new) and min(waited(new[0]), trio.current_time() - self._began) > LATE_S
+        late = bool(new) and min(waited(new[0][0]), trio.current_time() - self._began) > LATE_S
         if (late or len(new) == self._most) and not self._burst.take(len(new)):
             self.stop_listening()
         return new
@@ -189,16 +195,19 @@ class HttpServer:
         address: Address,
         tls: Credentials | TlsFiles | None,
         listeners: Sequence[trio.SocketListener] = (),
+        further_accounts: Sequence[str] = (),
         direct_responses: DirectResponses = lambda offers, is_crowded: [b""] * len(offers),
     ) -> None:
         """`answer` returns the response to a request. `direct_responses` and `overload_response` are tried before it.
         `listeners`: sockets already bound to `address`, which this object takes over. Without them, `run` binds the address.
+        `further_accounts`: see `Accounts`. Over plain HTTP, the requests of all others have only `Rights.PROBE`, and no body.
 
         Raises ConfigError for plain HTTP on an address that other machines can reach, and CertificateError for unusable
         certificate files."""
         if tls is None and not address.is_loopback:
             raise ConfigError("http", [_plain_http_refused(str(address))])
         self._tls = Credentials(tls, protocols=["http/1.1"]) if isinstance(tls, TlsFiles) else tls
+        self._accounts = Accounts(further_accounts)
         self._state = state
         self._answer = answer
         self._overload_response = overload_response
@@ -252,6 +261,7 @@ class HttpServer:
                             self._close_idle(connection)
         finally:
             self._idle_watch.close()
+            self._accounts.close()
 
     async def _listen(self) -> list[trio.SocketListener]:
         address = self._address
@@ -289,11 +299,11 @@ class HttpServer:
                                     acceptor.stop_listening()
                                     await trio.sleep(NO_ROOM_S)
                             # Newest first: these clients have waited for the shortest time, so they will time out last.
-                            self._add(new.pop())
-                            if not len(new) % MAX_AT_ONCE:
+                            self._add(*new.pop())
+                            if new and not len(new) % MAX_AT_ONCE:  # after the last one, `accept` lets others run
                                 await trio.lowlevel.checkpoint()
                     finally:
-                        for accepted in new:
+                        for accepted, _ in new:
                             accepted.close()
 
     def _has_room(self) -> bool:
@@ -313,18 +323,21 @@ class HttpServer:
         self._close_idle(first)
         return True
 
-    def _add(self, accepted: socket.socket) -> None:
-        if has_disconnected(accepted):
+    def _add(self, accepted: socket.socket, peer: tuple[Any, ...]) -> None:
+        is_admitted = self._tls is None and self._accounts.admit(accepted, peer)
+        if not is_admitted and has_disconnected(accepted):
             accepted.close()
             return
         accepted.setblocking(False)
         # Otherwise a response that follows another one waits for the client's delayed acknowledgement, about 40 ms.
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection = HttpConnection(accepted)
+        if is_admitted:
+            connection.rights = Rights.OPERATOR
         self._open[connection] = self._unused[connection] = None
         self._state.connections = len(self._open)
         self._start_idle_time(connection)
-        if self._tls is None:
+        if is_admitted:
             self._serve_without_tasks([connection], self._is_crowded(len(self._open)))
         else:
             self._start_task(connection)
@@ -343,7 +356,8 @@ class HttpServer:
         return directly and not self._tasks
 
     def _serve_without_tasks(self, connections: list[HttpConnection], is_crowded: bool) -> bool:
-        """Read from plain connections, and offer the first request of each for a direct response. Returns whether one got it."""
+        """Read from plain connections of admitted accounts, and offer the first request of each for a direct response. Returns
+        whether one got it."""
         asking: list[HttpConnection] = []
         offers: list[Offer] = []
         for connection in connections:
@@ -473,7 +487,7 @@ class HttpServer:
         except HandshakeError as error:
             reason = str(error)
         if not reason:
-            connection.caller = identity.owner
+            connection.caller, connection.rights = identity.owner, identity.rights
             self._unused.pop(connection, None)
             return True
         self._rate_limited(log.info, "http_connection_refused", reason, reason=reason)
@@ -499,8 +513,9 @@ class HttpServer:
     async def _answer_requests(self, connection: HttpConnection) -> bool:
         """Answer requests. Returns whether the connection stays open.
 
-        Over TLS, answers all requests of the connection. Over plain HTTP, returns when all requests that have arrived are
-        answered, because `IdleWatch` can wait for the next one."""
+        Over TLS, and for a stranger, answers all requests of the connection. Otherwise returns when all requests that have
+        arrived are answered, because `IdleWatch` can wait for the next one."""
+        is_stranger = connection.rights == Rights.PROBE
         if connection.unsent:
             unsent, connection.unsent, connection.owes_response = connection.unsent, b"", True
             await self._reply(connection, unsent)
@@ -512,22 +527,28 @@ class HttpServer:
             try:
                 head = await connection.read_head()
                 with_body = head.method != "HEAD"
+                if is_stranger:
+                    self._unused.pop(connection, None)
+                    # No health check has a body. So that of a stranger is not awaited, and ends the connection.
+                    head = replace(head, length=0, keep_alive=False) if head.length else head
                 body = connection.take_body(head)
                 if body is None:
                     self._start_idle_time(connection)  # the time before this request does not count
                     body = await self._wait_for_body(connection, head)
                 waited, caller = connection.waited(), connection.caller
                 late_s = connection.waited_unread() if self._is_crowded(len(self._open)) else 0.0
-                offer = self._offer_of(connection, head, body)
-                ready = self._direct_responses([offer], True)[0] if offer else b""
-                ready = ready or (self._overload_response(head, body, late_s, caller) if head.keep_alive else b"")
+                ready = b""
+                if head.keep_alive and connection.rights >= Rights.APPLICATION:  # both shortcuts answer with rankings
+                    offer = self._offer_of(connection, head, body)
+                    ready = self._direct_responses([offer], True)[0] if offer else b""
+                    ready = ready or self._overload_response(head, body, late_s, caller)
                 connection.offered = False
                 if ready:
                     await self._reply(connection, ready)
                 else:
                     self._idle.pop(connection, None)
                     connection.owes_response = True
-                    request = Request(head, body, connection.caller, waited, connection.has_disconnected)
+                    request = Request(head, body, connection.caller, waited, connection.has_disconnected, connection.rights)
                     response = await self._answer(request)
                     keep_alive = head.keep_alive and not self._stopping
             except WireError as error:
@@ -537,7 +558,7 @@ class HttpServer:
                 if connection.has_disconnected():
                     return False
                 await self._reply(connection, response.render(keep_alive=keep_alive, with_body=with_body))
-            if keep_alive and self._tls is None and not connection.has_more:
+            if keep_alive and self._tls is None and not is_stranger and not connection.has_more:
                 return True
         await connection.linger()
         return False

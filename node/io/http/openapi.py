@@ -327,7 +327,7 @@ STATUS: Final = table({"node": TEXT, "cluster": TEXT, "domain": TEXT, "machine":
 
 ERRORS: Final[dict[int, tuple[str, tuple[str, ...]]]] = {
     400: ("the request is invalid", ("bad_request", "bad_query", "bad_command", "malformed", "unsupported_condition")),
-    403: ("the client may not send this request", ("cross_site", "wrong_certificate")),
+    403: ("the client may not send this request", ("cross_site", "wrong_certificate", "wrong_account", "not_permitted")),
     404: ("there is no such page, model, version, key or proof", ("not_found", "unknown", "no_proof")),
     405: ("the page does not exist for this method", ("method_not_allowed",)),
     408: ("the body did not arrive in time", ("too_slow",)),

@@ -14,7 +14,7 @@ from consensus import wire
 from node.io.net.intake import WAITING_BYTES
 from node.io.net.memory import Account
 from node.io.net.outbox import Outbox
-from node.protocol import Goodbye, Ping
+from node.protocol import Goodbye, Ping, Rights
 from node.requests.replies import in_frames, is_mistake
 
 TOO_MANY_MISTAKES: Final = 500
@@ -75,7 +75,7 @@ class ClientConnection:
 
     __slots__ = (
         "_ending", "_event", "_mistakes", "_progress_at", "_sent", "account", "expelled", "has_place", "outbox", "owner",
-        "reason", "scope", "valid_from", "waiting",
+        "reason", "rights", "scope", "valid_from", "waiting",
     )  # fmt: skip
 
     def __init__(self, owner: str, outbox: Outbox, account: Account, mistakes: Mistakes, now: float) -> None:
@@ -84,6 +84,8 @@ class ClientConnection:
         certificate is renewed. If another node forwards the requests, this is still the client, and not that node."""
         self.valid_from = 0
         """When the validity of the connection's certificate began, in Unix seconds."""
+        self.rights = int(Rights.PROBE)
+        """The `Rights` of that certificate."""
         self.outbox = outbox
         self.account = account
         self.waiting = 0

@@ -4,6 +4,9 @@ The identity of a node or client is a URI in the subject alternative name of its
 `ridethrough://CLUSTER/client/NAME`. The authority has `ridethrough://CLUSTER/authority`. The extended key usage lets OpenSSL
 enforce the same distinction: a node's certificate can accept and open connections, a client's can only open them.
 
+A client's certificate may limit its `Rights` with a second URI, `ridethrough://rights/monitoring` or
+`ridethrough://rights/application`. Without one, it is an operator's.
+
 A BFT cluster of several operators has no such authority, because it could pose as every member. Each operator has an authority of
 their own instead, `ridethrough://operator/MEMBER`. Its certificates count only for the node MEMBER, and for clients whose names
 begin with `MEMBER.` (`check_issuer`).
@@ -30,7 +33,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from node.io.durable_file import NEW, exclusive, move, prepare, remove, replace, sync_folder, sync_path
 from node.io.file_lookup import exists, with_advice
 from node.io.security.names import CLUSTER_FORM, NAME_FORM, is_cluster_id, is_name
-from node.protocol import CERTIFICATE_REFUSED
+from node.protocol import CERTIFICATE_REFUSED, Rights
 
 Role = Literal["node", "client"]
 
@@ -54,6 +57,8 @@ _EARLIEST: Final = datetime(2026, 1, 1, tzinfo=UTC)
 """This program is newer than this date, so a clock that shows an earlier date is certainly wrong."""
 
 _URI: Final = re.compile(r"ridethrough://([0-9a-f]{6,64})/(?:(node|client)/([A-Za-z0-9][A-Za-z0-9._-]{0,62})|authority)")
+_RIGHTS_URI: Final = "ridethrough://rights/"
+_LIMITED: Final = {_RIGHTS_URI + rights.name.lower(): rights for rights in (Rights.MONITORING, Rights.APPLICATION)}
 _OPERATOR_URI: Final = "ridethrough://operator/"
 _OPERATOR_SUBJECT: Final = "ridethrough operator of "
 """The URI and the common name of an operator's authority begin like this, and end with the name of the member."""
@@ -72,6 +77,7 @@ class Identity:
     name: str
     operator: str = field(default="", compare=False)
     """The member whose operator has issued the certificate. Empty if the cluster has one authority for all."""
+    rights: Rights = field(default=Rights.OPERATOR, compare=False)
 
     @property
     def owner(self) -> str:
@@ -114,6 +120,7 @@ class CertificateInfo:
     hosts: tuple[str, ...]
     not_before: datetime
     not_after: datetime
+    rights: Rights = Rights.OPERATOR
 
     def problem_at(self, now: datetime) -> str | None:
         """Returns None if the certificate is valid at `now`, else a sentence that says what is wrong."""
@@ -145,7 +152,15 @@ def identity_from_uris(uris: Sequence[str]) -> Identity:
             " ridethrough://CLUSTER/node/NAME or ridethrough://CLUSTER/client/NAME"
         )
     role: Role = "node" if matches[0][2] == "node" else "client"
-    return Identity(role, matches[0][1], matches[0][3])
+    return Identity(role, matches[0][1], matches[0][3], rights=_rights_in(uris))
+
+
+def _rights_in(uris: Sequence[str]) -> Rights:
+    limits = [uri for uri in uris if uri.startswith(_RIGHTS_URI)]
+    for uri in limits:
+        if uri not in _LIMITED:
+            raise CertificateError(f"{CERTIFICATE_REFUSED} has the unknown rights {uri:.80}; known are {', '.join(_LIMITED)}")
+    return min((_LIMITED[uri] for uri in limits), default=Rights.OPERATOR)
 
 
 def client_of(member: str, client: str) -> str:
@@ -169,7 +184,7 @@ def check_issuer(identity: Identity, issuer: Sequence[str]) -> Identity:
                 f"{CERTIFICATE_REFUSED} of {identity.owner} was issued by the operator of {member}, who may issue only"
                 f" node/{member} and client/{client_of(member, 'NAME')}"
             )
-        return Identity(identity.role, identity.cluster, identity.name, operator=member)
+        return Identity(identity.role, identity.cluster, identity.name, operator=member, rights=identity.rights)
     return identity
 
 
@@ -284,12 +299,13 @@ def issue_client(
     cluster: str,
     client: str,
     *,
+    rights: Rights = Rights.OPERATOR,
     days: float = LONGEST_DAYS,
     not_before: datetime | None = None,
 ) -> IssuedCertificate:
     """Issue a client's certificate: `cert.pem` and `key.pem` (mode 0600) in `out_folder`. The certificate cannot be used to
     accept connections or to act as a node. Raises CertificateError as `issue_node` does."""
-    return _issue(ca_folder, out_folder, Identity("client", cluster, client), [], days, not_before)
+    return _issue(ca_folder, out_folder, Identity("client", cluster, client, rights=rights), [], days, not_before)
 
 
 def _issue(
@@ -323,6 +339,8 @@ def sign(
         usage.insert(0, ExtendedKeyUsageOID.SERVER_AUTH)
     subject = _subject(f"{identity.role} {identity.name}")
     uri = x509.UniformResourceIdentifier(f"ridethrough://{identity.cluster}/{identity.role}/{identity.name}")
+    if identity.rights != Rights.OPERATOR:
+        names = [x509.UniformResourceIdentifier(_RIGHTS_URI + identity.rights.name.lower()), *names]
     issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key())
     return (
         _unsigned(subject, authority.certificate.subject, public_key, start, end, [uri, *names], authority=False)
@@ -499,6 +517,7 @@ def inspect(path: Path) -> CertificateInfo:
         hosts=tuple(hosts),
         not_before=not_before,
         not_after=not_after,
+        rights=identity.rights,
     )
 
 

@@ -1,8 +1,8 @@
 """Renews certificates, expired or not, while nodes use them.
 
-A renewed certificate keeps its name, its hosts and its key. So only one file is replaced, atomically, and even after a power cut
-the folder contains a certificate and its matching key. The authority keeps its key as well, so the certificates that it has
-signed remain valid.
+A renewed certificate keeps its name, its rights, its hosts and its key. So only one file is replaced, atomically, and even after
+a power cut the folder contains a certificate and its matching key. The authority keeps its key as well, so the certificates that
+it has signed remain valid.
 
 Only a revoked certificate gets a new key, because an attacker may have the old one. Three steps replace both files: write the new
 key to a separate file, replace the certificate, replace the key. If a power cut interrupts them, `tls_files.key_of` finds the key
@@ -75,7 +75,7 @@ def renew(
         if not isinstance(name, x509.UniformResourceIdentifier)
     ]
     names += certificates.host_names(old.name, [host for host in more_hosts if host not in old.hosts])
-    identity = Identity(old.kind, old.cluster, old.name)
+    identity = Identity(old.kind, old.cluster, old.name, rights=old.rights)
     fresh = certificates.sign(authority, identity, names, private.public_key(), start, end)
     if start < old.not_before:
         _note_issued_ahead(authority_folder, identity.owner, int(old.not_before.timestamp()))

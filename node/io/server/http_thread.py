@@ -395,7 +395,12 @@ class HttpThread:
                 try:
                     async with trio.open_nursery() as nursery:
                         serve = functools.partial(
-                            serve_http, names=config.http_names, metrics=metrics, limits=self._limits, listeners=self._listeners
+                            serve_http,
+                            names=config.http_names,
+                            further_accounts=config.http_accounts,
+                            metrics=metrics,
+                            limits=self._limits,
+                            listeners=self._listeners,
                         )
                         await nursery.start(serve, backend, config.http, self._node.http_tls)
                         self._replica_loop.run_sync_soon(self._node.settled)

@@ -32,6 +32,7 @@ from node.io.net.reactor import Reactor
 from node.io.security.certificates import Identity
 from node.io.security.credentials import Credentials, valid_from
 from node.io.security.names import is_name
+from node.io.security.rights import Permissions
 from node.io.security.tls import HANDSHAKE_TIMEOUT_S, close_after_reading
 from node.io.server.http_thread import MAX_CALLERS
 from node.io.server.peers import STILL_READING
@@ -153,6 +154,7 @@ class IncomingConnections:
         self._config = config
         self._reactor = reactor
         self._tls = tls
+        self._permissions = Permissions(config.machine)
         self._from_peer = from_peer
         self._from_client = from_client
         self._client_connected = client_connected
@@ -454,6 +456,7 @@ class IncomingConnections:
         outbox = Outbox(frames, CLIENT_QUEUE_BYTES, account, self._reactor.flush_soon)
         connection = ClientConnection(owner, outbox, account, self._mistakes, trio.current_time())
         connection.valid_from = valid_from(frames.stream)
+        connection.rights = int(frames.identity.rights)
         account.drop = connection.drop
         if not account.grow(CONNECTION_BYTES):
             account.close()
@@ -497,7 +500,7 @@ class IncomingConnections:
         return ""
 
     async def _read_client(self, frames: FrameStream, connection: ClientConnection, messages: list[Any]) -> str:
-        received = 0
+        received, screen = 0, self._permissions.screen
 
         def handle(messages: list[Any]) -> str | None:
             nonlocal received
@@ -505,15 +508,19 @@ class IncomingConnections:
             for message in messages:
                 kind = type(message)
                 if kind in _REQUESTS or (kind in _OPERATOR_REQUESTS and connection.is_own):
-                    batch.append(message)
+                    permitted, refusal = screen(message, connection.rights)
+                    if refusal is not None:
+                        connection.deliver(refusal)
+                    if permitted is not None:
+                        batch.append(permitted)
                 elif kind is Ping:
                     connection.deliver(Pong(message.stamp))
                 elif kind is Goodbye:
                     return ""
                 elif kind is not Pong:
                     return f"a client does not send {kind.__name__}"
+            size, received = frames.bytes_received - received, frames.bytes_received
             if batch:
-                size, received = frames.bytes_received - received, frames.bytes_received
                 connection.brought(size)
                 self._from_client(connection, batch, size)
             return None

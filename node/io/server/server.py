@@ -51,6 +51,7 @@ from node.io.net.reactor import Reactor, run_timer
 from node.io.security.certificates import Identity as Owner
 from node.io.security.credentials import Credentials
 from node.io.security.revocation import REVOKED
+from node.io.security.rights import Permissions
 from node.io.server.forwarded import ForwardedRequests
 from node.io.server.http_thread import HttpThread
 from node.io.server.incoming import IncomingConnections
@@ -197,8 +198,9 @@ class Node:
         self._peer_pace = Pace(self.reactor.wake)
         self._memory = Memory(config.limits.connection_bytes)
         self._forwarded = ForwardedRequests(self._intake, self._memory)
-        self.replica.forwarder.certificate_of = lambda connection: (connection.account.owner, connection.valid_from)
+        self.replica.forwarder.certificate_of = lambda asker: (asker.account.owner, asker.valid_from, asker.rights)
         self.replica.tunnel_ends.is_revoked = self._tls.is_revoked
+        self.replica.tunnel_ends.screen = Permissions(config.machine).screen
         self._turn_times = TurnTimes()
         self._shutdown_deadline = 0.0
         self._rate_limited = RateLimitedLog(time.monotonic, every_s=1.0)

@@ -14,7 +14,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module, metadata
 from importlib.util import find_spec
@@ -22,6 +22,7 @@ from multiprocessing.connection import Client, Connection, Listener
 from pathlib import Path
 from typing import Any, Final
 
+from node.io.security.accounts import Accounts
 from sim.bench.loads import READ, Load, LoadRecorder
 from sim.bench.systems.system import (
     DRAIN_S,
@@ -181,8 +182,21 @@ def _open_node(journal: str, address: str, others: tuple[str, ...]) -> tuple[Any
         logCompactionMinTime=1 << 40,
     )  # fmt: skip
 
+    accounts = Accounts()
+
+    class PrivateTransport(transport.TCPTransport):  # type: ignore[name-defined, misc]
+        """The library unpickles whatever arrives at its port. So another account could run code as this one."""
+
+        def _onNewIncomingConnection(self, connection: Any) -> None:
+            accepted = connection._TcpConnection__socket
+            with suppress(OSError):
+                if accounts.admit(accepted, accepted.getpeername()):
+                    super()._onNewIncomingConnection(connection)
+                    return
+            connection.disconnect()
+
     def durable(node: Any, *rest: Any) -> Any:
-        made = transport.TCPTransport(node, *rest)
+        made = PrivateTransport(node, *rest)
         log, send, synced = node._SyncObj__raftLog, made.send, 0
 
         def sync_and_send(*message: Any) -> Any:

@@ -19,6 +19,7 @@ from node.admin.renewing import CertificateEntry, Renewal, Revocation
 from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
 from node.io.file_lookup import exists
+from node.protocol import Rights
 from node.version import VERSION
 from node.wording import counted
 from sim.cli.cluster.model_settings import parse, set_option
@@ -265,7 +266,7 @@ def _report_deployment(
 @click.group("certificates", invoke_without_command=True)
 @common
 def certificates(folder: Path) -> dict[str, Any] | None:
-    """List the cluster's certificates with the days until they expire, or renew or revoke them.
+    """List the cluster's certificates with their rights and the days until they expire, or issue, renew or revoke them.
 
     This works whether or not the cluster is running, and even after the certificates have expired. Running nodes use changed
     files within seconds."""
@@ -280,6 +281,23 @@ def certificates(folder: Path) -> dict[str, Any] | None:
 
 
 @certificates.command()
+@click.argument("name", help="The new client's name.")
+@click.argument(
+    "rights",
+    type=click.Choice(("monitoring", "application", "operator")),
+    metavar="RIGHTS",
+    help="monitoring: read metrics and the status. application: also rank, record, and manage single items and users. operator:"
+    " also export, configure, publish and reset.",
+)
+@common
+def issue(name: str, rights: str, folder: Path) -> CertificateEntry:
+    """Make the folder clients/NAME, with a certificate for a new client. The nodes accept it at once."""
+    entry = renewing.issue(folder, name, Rights[rights.upper()])
+    say(f"{Path(entry['path']).parent}: the folder of {entry['name']}, with the rights '{rights}'")
+    return entry
+
+
+@certificates.command()
 @click.argument(
     "names", nargs=-1, metavar="[NODE|CLIENT]...", help="The nodes or clients whose certificates to renew.  [default: all]"
 )
@@ -291,8 +309,8 @@ def certificates(folder: Path) -> dict[str, Any] | None:
 def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | None, folder: Path) -> Renewal:
     """Renew the named certificates, or all of them.
 
-    They keep their names and keys, so the sessions of clients continue. Only a revoked node or client gets a new key. The
-    certificate of the cluster's authority is also renewed, with the same key, if it would expire before the others."""
+    They keep their names, rights and keys, so the sessions of clients continue. Only a revoked node or client gets a new key.
+    The certificate of the cluster's authority is also renewed, with the same key, if it would expire before the others."""
     result = renewing.renew(folder, names, namespace, cluster_domain)
     show(_certificate_table(result["renewed"]))
     if result["authority"]:
@@ -319,11 +337,12 @@ def _certificate_table(found: list[CertificateEntry]) -> Grid:
             entry["name"],
             str(entry["days_left"]),
             entry["not_after"][:10],
+            entry["rights"] or "",
             "revoked" if entry["revoked"] else "expired" if entry["days_left"] < 0 else "",
         )
         for entry in found
     ]
-    return Grid("certificates", ("name", "days left", "ends", ""), rows, right=frozenset({"days left"}))
+    return Grid("certificates", ("name", "days left", "ends", "rights", ""), rows, right=frozenset({"days left"}))
 
 
 def _remind(result: Renewal | Revocation) -> None:

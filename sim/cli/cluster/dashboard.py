@@ -63,13 +63,21 @@ def dashboard(run: Path | None, port: int | None, folder: Path) -> None:
     follow it."""
     if run is not None and running_drill(run / "cluster") is None:
         feed = _play_back(run)
-        source = None
+        source, accounts = None, _accounts_of_run(run)
     else:
         folder = folder if run is None else run / "cluster"
-        layout.load(folder)
+        accounts = layout.load(folder).http_accounts
         feed = Feed()
         source = folder
-    _until_interrupted(_serve, feed, source, port)
+    _until_interrupted(_serve, feed, source, port, accounts)
+
+
+def _accounts_of_run(run: Path) -> tuple[str, ...]:
+    """Return the further accounts that may see a finished drill. One on virtual time has no cluster's folder, and so none."""
+    try:
+        return layout.load(run / "cluster").http_accounts
+    except ClusterError:
+        return ()
 
 
 def _play_back(run: Path) -> Feed:
@@ -81,8 +89,9 @@ def _play_back(run: Path) -> Feed:
         return play_back(run, lambda percent: update(f"reading {run}: {percent} %"))
 
 
-async def _serve(feed: Feed, source: Path | None, port: int | None) -> None:
-    """Serve the page until cancelled. `source`: the folder of a cluster; None if `feed` contains a finished run."""
+async def _serve(feed: Feed, source: Path | None, port: int | None, accounts: tuple[str, ...]) -> None:
+    """Serve the page until cancelled. `source`: the folder of a cluster; None if `feed` contains a finished run. `accounts`:
+    who may open it besides this process's account."""
     listeners = await server.listen(port, PORT)
     async with trio.open_nursery() as nursery:
         live = None
@@ -90,7 +99,7 @@ async def _serve(feed: Feed, source: Path | None, port: int | None) -> None:
             live = LiveCluster(source, feed, runnable)
             nursery.start_soon(live.run)
         page = server.Dashboard(feed, live.switch if live is not None else None)
-        address = await nursery.start(server.serve, page, listeners)
+        address = await nursery.start(server.serve, page, listeners, accounts)
         if wants_json():
             echo(json.dumps({"url": f"http://{address}"}))
         say(f"dashboard: http://{address}   (Ctrl-C ends it)")

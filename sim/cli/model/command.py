@@ -13,7 +13,7 @@ def main() -> None:
     """Train, query and manage the ranking model of a running cluster. The model learns which items users take, and recommends
     further items to them.
 
-    With --folder, name the folder of a local or a deployed cluster, or a copy of a deployed cluster's clients/default.
+    With --folder, name the folder of a local or a deployed cluster, or a copy of a deployed cluster's clients/NAME.
 
     The exit code is 0 on success, 1 if an operation failed, 2 for bad input, and 3 if the cluster is not running or does not
     answer."""

@@ -153,6 +153,8 @@ class LocalClusterFolder(ClusterFolder):
     """BFT only: `committee.probation` of every node."""
     epoch: Annotated[int, Whole(0, 1 << 30)] = 0
     """BFT only: the epoch whose committee `nodes`, `stop` and `lie` describe. 0 until the first change begins."""
+    http_accounts: tuple[Word, ...] = ()
+    """Further accounts of this machine that may use HTTP and the dashboard (`node.io.security.accounts`)."""
 
     @property
     def committees(self) -> Path:
@@ -239,7 +241,7 @@ class LocalClusterFolder(ClusterFolder):
         listen = {place.id: place.listen for place in self.nodes}
         between = [Link(f"{one}>{other}", one, other, port, listen[other]) for one, other, port in self.links]
         clients = [Link(f"client>{p.id}", OUTSIDE, p.id, p.client_port, p.listen) for p in self.nodes]
-        http = [Link(f"http>{p.id}", OUTSIDE, p.id, p.http_port, p.http) for p in self.nodes]
+        http = [Link(f"http>{p.id}", OUTSIDE, p.id, p.http_port, p.http, is_plain=True) for p in self.nodes]
         return between + clients + http
 
     def members(self) -> tuple[config.Member, ...]:
@@ -663,6 +665,7 @@ def _write_configs(cluster: LocalClusterFolder) -> None:
         "machine": cluster.machine,
         "base_port": cluster.base_port,
         "network": cluster.network,
+        **({"http_accounts": list(cluster.http_accounts)} if cluster.http_accounts else {}),
         **_protocol_table(cluster),
         **({"origin": dataclasses.asdict(cluster.origin)} if cluster.origin is not None else {}),
         **({"founders": list(cluster.founders)} if cluster.founders else {}),
@@ -791,6 +794,7 @@ def _node_config(cluster: LocalClusterFolder, place: LocalNode) -> dict[str, Any
         "node": place.id,
         "listen": f"{cluster.host(place.id)}:{place.listen}",
         "http": f"{HOST}:{place.http}",
+        **({"http_accounts": list(cluster.http_accounts)} if cluster.http_accounts else {}),
         "data": "data",
         "battery": BATTERY,
         **({"founders": list(cluster.founders)} if cluster.founders and not cluster.has_committee else {}),

@@ -8,6 +8,7 @@ from node.admin.deployment import files as deployment
 from node.admin.errors import ClusterError
 from node.admin.renewing import CertificateEntry, Certified, Renewal, Revocation
 from node.io.file_lookup import exists
+from node.protocol import Rights
 from sim.local.folder import layout
 
 
@@ -31,6 +32,11 @@ def first_end(folder: Path) -> str:
         return renewing.first_end(load(folder))
     except ClusterError as error:
         return str(error)
+
+
+def issue(folder: Path, name: str, rights: Rights) -> CertificateEntry:
+    """Make the folder of a new client."""
+    return renewing.issue(load(folder), name, rights)
 
 
 def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None, domain: str | None = None) -> Renewal:

@@ -24,6 +24,8 @@ up, as
    stops reading. When a delay ends, buffered data is still sent at its planned time, and new data waits behind it. When a rate
    limit or a loss ends, its backlog is sent as fast as the remaining faults allow. Opening a connection is not delayed, because
    the kernel does it before the relay is involved.
+8. A node sees only the relay's account. So on a link for plain HTTP, the relay asks the kernel whose each connection is, and
+   passes that of a stranger on from an address by which the node knows it (`node.io.security.accounts`).
 
 If only one direction is silent, this stops the data that programs send in it. The sender still gets TCP acknowledgements, because
 they come from the relay's kernel. A connection opened while one of its directions is silent is dead in both (rule 4), because no
@@ -46,6 +48,7 @@ from typing import Final
 
 import trio
 
+from node.io.security.accounts import STRANGERS_HOST, Accounts
 from sim.faults import shaping
 from sim.faults.fault_keys import FaultKeys
 from sim.faults.shaping import ShapedDirection, Shaper, Stalls
@@ -378,8 +381,12 @@ class Flow:
 
     async def _await_close(self, sock: socket.socket) -> None:
         """Wait until the peer has closed a socket that is no longer read."""
-        while sock.fileno() >= 0 and sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == _TCP_ESTABLISHED:
+        while sock.fileno() >= 0 and _is_established(sock):
             await trio.sleep(_CLOSE_POLL_SECONDS)
+
+
+def _is_established(sock: socket.socket) -> bool:
+    return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == _TCP_ESTABLISHED
 
 
 def close(sock: socket.socket, abort: bool) -> None:
@@ -398,18 +405,25 @@ def prepare(sock: socket.socket) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
-async def dial(address: tuple[str, int]) -> socket.socket | None:
-    """Connect to an address. Returns None if that fails, for example because the connection is refused."""
+async def dial(address: tuple[str, int], source_host: str = "") -> socket.socket | None:
+    """Connect to an address, from `source_host` if that is given. Returns None if that fails, for example because the connection
+    is refused."""
     try:
         dialled = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     except OSError:
         return None
     try:
         prepare(dialled)
+        if source_host:
+            dialled.bind((source_host, 0))
         code = dialled.connect_ex(address)
-        if code == errno.EINPROGRESS:
+        if code == errno.EINPROGRESS and _is_established(dialled):
+            code = 0  # as usual on loopback; waiting would cost a pass of trio's loop
+        elif code == errno.EINPROGRESS:
             await trio.lowlevel.wait_writable(dialled)
             code = dialled.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    except OSError:
+        code = errno.EADDRNOTAVAIL
     except BaseException:
         dialled.close()
         raise
@@ -441,12 +455,22 @@ class Link:
     """Node to which the connection is forwarded."""
     listen: int
     forward: int
+    is_plain: bool = False
+    """Whether it carries plain HTTP, which has no certificates (rule 8)."""
 
 
 class Relay:
-    """Forwards the connections of all links. `domains`: endpoint -> power domain, or None if it is in no domain."""
+    """Forwards the connections of all links. `domains`: endpoint -> power domain, or None if it is in no domain.
+    `further_accounts`: those that are no strangers, besides the relay's own (rule 8)."""
 
-    def __init__(self, links: Iterable[Link], domains: Mapping[str, str | None], host: str = "127.0.0.1") -> None:
+    def __init__(
+        self,
+        links: Iterable[Link],
+        domains: Mapping[str, str | None],
+        host: str = "127.0.0.1",
+        further_accounts: Sequence[str] = (),
+    ) -> None:
+        self._accounts = Accounts(further_accounts)
         self.links = list(links)
         self.host = host
         self._domains: dict[str, str | None] = {OUTSIDE: None, **domains}
@@ -607,6 +631,7 @@ class Relay:
         for _, listener in self._listeners.values():
             listener.close()
         self._listeners.clear()
+        self._accounts.close()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Forward connections until cancelled. Opens the ports first unless `bind` was called."""
@@ -637,7 +662,7 @@ class Relay:
         while True:
             await trio.lowlevel.wait_readable(listener)
             try:
-                accepted, _ = listener.accept()
+                accepted, peer = listener.accept()
             except BlockingIOError, ConnectionAbortedError:
                 continue
             except OSError as error:
@@ -646,9 +671,10 @@ class Relay:
                 await trio.sleep(0.05)
                 continue
             prepare(accepted)
-            nursery.start_soon(self._connection, link, accepted)
+            is_stranger = link.is_plain and not self._accounts.admit(accepted, peer)
+            nursery.start_soon(self._connection, link, accepted, STRANGERS_HOST if is_stranger else "")
 
-    async def _connection(self, link: Link, accepted: socket.socket) -> None:
+    async def _connection(self, link: Link, accepted: socket.socket, source_host: str) -> None:
         counts = self.counts[link.name]
         counts.connections += 1
         there, back = self._directions[link.source, link.target], self._directions[link.target, link.source]
@@ -662,7 +688,7 @@ class Relay:
                 self._ledger.counters(cause, there.pair).dials_swallowed += 1
             else:
                 # If the link falls silent during this dial, complete it anyway: the node would notice if it were aborted.
-                dialled = await dial((self.host, link.forward))
+                dialled = await dial((self.host, link.forward), source_host)
                 counts.dials_refused += dialled is None
                 if dialled is None and outward.alive and inward.alive:
                     close(accepted, abort=True)

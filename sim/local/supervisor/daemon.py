@@ -301,7 +301,7 @@ def make_links(cluster: LocalClusterFolder) -> Links:
     """Create the network links that cluster.toml asks for. Raises ClusterError if this machine does not support them."""
     domains = {place.id: place.domain for place in cluster.nodes}
     if cluster.network == RELAY:
-        return Relay(cluster.relay_links(), domains)
+        return Relay(cluster.relay_links(), domains, further_accounts=cluster.http_accounts)
     try:
         namespaces.require_tools()
         namespaces.clean()

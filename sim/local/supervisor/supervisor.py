@@ -173,7 +173,9 @@ class Supervisor:
         events. `links`: the links between the nodes; None creates a relay. `newest`: returns the command line of a node after
         `upgrade`; None: as before."""
         self.cluster = cluster
-        self.links: Links = links or Relay(cluster.relay_links(), {place.id: place.domain for place in cluster.nodes})
+        self.links: Links = links or Relay(
+            cluster.relay_links(), {place.id: place.domain for place in cluster.nodes}, further_accounts=cluster.http_accounts
+        )
         self.events = EventLog(events)
         self._emit = self.events.emit
         self.faults = LinkFaults(self.links, self._emit)

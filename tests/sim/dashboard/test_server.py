@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 import trio
+from other_accounts import STRANGER, ask_as, needs_root
 
 from node.admin.errors import ClusterError
 from sim.dashboard import server
@@ -136,3 +137,20 @@ async def test_a_port_that_is_in_use_is_an_error_only_if_the_user_chose_it() -> 
 
 def test_every_served_file_exists() -> None:
     assert all(isinstance(file, Path) and file.is_file() for file, _ in server._FILES.values())
+
+
+@needs_root
+async def test_another_account_gets_nothing_unless_it_is_listed() -> None:
+    client, listed = Client(), STRANGER + 1
+
+    async with trio.open_nursery() as nursery:
+        address = await nursery.start(serve, client.dashboard, await listen(0, 0), [str(listed)])
+        refused = [
+            await trio.to_thread.run_sync(ask_as, STRANGER, address.port, *request)
+            for request in (("GET", "/"), ("GET", "/frames?after=0"), ("POST", "/switch", b"{}"))
+        ]
+        served, _ = await trio.to_thread.run_sync(ask_as, listed, address.port, "GET", "/")
+        nursery.cancel_scope.cancel()
+
+    assert [status for status, text in refused if "http_accounts" in text] == [403] * 3
+    assert served == 200

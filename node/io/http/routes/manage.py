@@ -7,7 +7,7 @@ from node.io.http.calls import Call, Handler, Route, ask
 from node.io.http.parameters import check_id, check_object, read_deadline_ms, reject_unknown_keys, show
 from node.io.http.routes.ranking import checked, model_statistics, objects_at, submit_command
 from node.io.http.wire import HttpError, Response, bad_request, json_response
-from node.protocol import Consistency
+from node.protocol import Consistency, Rights
 from node.ranking import commands, queries, switching
 from node.ranking.batches import in_q16
 from node.ranking.commands import MAX_ROWS, TABLE_NAMES, CommandError
@@ -83,11 +83,11 @@ async def _configure(call: Call) -> Response:
 
 
 ROUTES: Final = (
-    Route("GET", "/v2/models/{name}/settings", checked(_settings), "reads"),
-    Route("POST", "/v2/models/{name}/configure", checked(_configure), "waits"),
-    Route("POST", "/v2/models/{name}/hide", _of_ids("items", commands.hide), "waits"),
-    Route("POST", "/v2/models/{name}/unhide", _of_ids("items", commands.unhide), "waits"),
-    Route("POST", "/v2/models/{name}/delete", _of_ids("items", commands.delete_items), "waits"),
-    Route("POST", "/v2/models/{name}/forget", _of_ids("users", commands.forget_users), "waits"),
-    Route("POST", "/v2/models/{name}/factors", checked(_set_factors), "waits"),
+    Route("GET", "/v2/models/{name}/settings", checked(_settings), "reads", Rights.MONITORING),
+    Route("POST", "/v2/models/{name}/configure", checked(_configure), "waits", Rights.OPERATOR),
+    Route("POST", "/v2/models/{name}/hide", _of_ids("items", commands.hide), "waits", Rights.APPLICATION),
+    Route("POST", "/v2/models/{name}/unhide", _of_ids("items", commands.unhide), "waits", Rights.APPLICATION),
+    Route("POST", "/v2/models/{name}/delete", _of_ids("items", commands.delete_items), "waits", Rights.APPLICATION),
+    Route("POST", "/v2/models/{name}/forget", _of_ids("users", commands.forget_users), "waits", Rights.APPLICATION),
+    Route("POST", "/v2/models/{name}/factors", checked(_set_factors), "waits", Rights.OPERATOR),
 )

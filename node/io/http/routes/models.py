@@ -8,6 +8,7 @@ from node.io.http.calls import Call, Route, status_of
 from node.io.http.routes import ranking, test_model
 from node.io.http.routes.ranking import model_statistics, require_version, unknown_model
 from node.io.http.wire import HttpError, Response, json_response
+from node.protocol import Rights
 from node.ranking.commands import SERVING
 
 
@@ -77,6 +78,8 @@ async def _ready(call: Call) -> Response:
     try:
         await _find(call)
     except HttpError as error:
+        if error.status == 404 and "version" in call.path and call.rights < Rights.MONITORING:
+            raise HttpError(404, "there is no such model or version", "not_found") from None  # without the versions' names
         if error.status != 503:
             raise
         error.extra |= {"name": name, "ready": False}
@@ -124,14 +127,14 @@ async def _index(call: Call) -> Response:
 
 
 ROUTES: Final = (
-    Route("GET", "/v2/models/stats", _statistics, "reads"),
-    Route("GET", "/v2/models/{name}", _model, "reads"),
-    Route("GET", "/v2/models/{name}/ready", _ready, "reads"),
-    Route("GET", "/v2/models/{name}/config", _config, "reads"),
-    Route("GET", "/v2/models/{name}/stats", _statistics, "reads"),
-    Route("GET", "/v2/models/{name}/versions/{version}", _model, "reads"),
-    Route("GET", "/v2/models/{name}/versions/{version}/ready", _ready, "reads"),
-    Route("GET", "/v2/models/{name}/versions/{version}/config", _config, "reads"),
-    Route("GET", "/v2/models/{name}/versions/{version}/stats", _statistics, "reads"),
-    Route("POST", "/v2/repository/index", _index, "reads"),
+    Route("GET", "/v2/models/stats", _statistics, "reads", Rights.MONITORING),
+    Route("GET", "/v2/models/{name}", _model, "reads", Rights.MONITORING),
+    Route("GET", "/v2/models/{name}/ready", _ready, "reads", Rights.PROBE),
+    Route("GET", "/v2/models/{name}/config", _config, "reads", Rights.MONITORING),
+    Route("GET", "/v2/models/{name}/stats", _statistics, "reads", Rights.MONITORING),
+    Route("GET", "/v2/models/{name}/versions/{version}", _model, "reads", Rights.MONITORING),
+    Route("GET", "/v2/models/{name}/versions/{version}/ready", _ready, "reads", Rights.PROBE),
+    Route("GET", "/v2/models/{name}/versions/{version}/config", _config, "reads", Rights.MONITORING),
+    Route("GET", "/v2/models/{name}/versions/{version}/stats", _statistics, "reads", Rights.MONITORING),
+    Route("POST", "/v2/repository/index", _index, "reads", Rights.MONITORING),
 )

@@ -36,7 +36,7 @@ from node.io.http.tensors import (
 )
 from node.io.http.wire import HttpError, Response, bad_request, json_response
 from node.machine import QueryError
-from node.protocol import Answer, Consistency
+from node.protocol import Answer, Consistency, Rights
 from node.ranking import commands, queries, switching
 from node.ranking.commands import MAX_BIAS, MAX_ROWS, MAX_TITLE_BYTES, MAX_VALUE, SERVING, Status
 from node.ranking.ids import Id
@@ -533,12 +533,12 @@ def checked(handler: Handler) -> Handler:
 
 
 ROUTES: Final = (
-    Route("POST", "/v2/models/{name}/infer", _infer, "reads"),
-    Route("POST", "/v2/models/{name}/versions/{version}/infer", _infer, "reads"),
-    Route("POST", "/v2/models/{name}/observe", checked(_observe), "waits"),
-    Route("POST", "/v2/models/{name}/items", checked(_upsert), "waits"),
-    Route("POST", "/v2/models/{name}/publish", checked(_publish), "waits"),
-    Route("POST", "/v2/models/{name}/rollback", checked(_rollback), "waits"),
-    Route("POST", "/v2/models/{name}/freeze", checked(_freeze), "waits"),
-    Route("POST", "/v2/models/{name}/unfreeze", checked(_unfreeze), "waits"),
+    Route("POST", "/v2/models/{name}/infer", _infer, "reads", Rights.APPLICATION),
+    Route("POST", "/v2/models/{name}/versions/{version}/infer", _infer, "reads", Rights.APPLICATION),
+    Route("POST", "/v2/models/{name}/observe", checked(_observe), "waits", Rights.APPLICATION),
+    Route("POST", "/v2/models/{name}/items", checked(_upsert), "waits", Rights.APPLICATION),
+    Route("POST", "/v2/models/{name}/publish", checked(_publish), "waits", Rights.OPERATOR),
+    Route("POST", "/v2/models/{name}/rollback", checked(_rollback), "waits", Rights.OPERATOR),
+    Route("POST", "/v2/models/{name}/freeze", checked(_freeze), "waits", Rights.OPERATOR),
+    Route("POST", "/v2/models/{name}/unfreeze", checked(_unfreeze), "waits", Rights.OPERATOR),
 )

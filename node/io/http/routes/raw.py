@@ -20,7 +20,7 @@ from node.io.http.conditions import (
 from node.io.http.parameters import MAX_INDEX, MAX_TIMEOUT_MS, check_integer, read_consistency
 from node.io.http.wire import NOT_MODIFIED, HttpError, Response, bad_request, json_response, unavailable
 from node.kv.machine import FULL, LONG_MISMATCH, MISMATCH, OK
-from node.protocol import Answer, Consistency
+from node.protocol import Answer, Consistency, Rights
 
 DEFAULT_CONSISTENCY: Final = "linearizable"
 """Whoever sets no option reads every write that was acknowledged, at any node."""
@@ -183,10 +183,10 @@ async def _query(call: Call) -> Response:
 _OF_READS: Final = ("consistency", "min_index", "patience_ms")
 _OF_WRITES: Final = ("deadline_ms",)
 KV_ROUTES: Final = (
-    Route("GET", "/v1/kv/{key}", _get, "reads", _OF_READS, conditions=TAG_CONDITIONS, takes_rest=True),
-    Route("PUT", "/v1/kv/{key}", _put, "waits", _OF_WRITES, conditions=TAG_CONDITIONS, takes_rest=True),
+    Route("GET", "/v1/kv/{key}", _get, "reads", Rights.APPLICATION, _OF_READS, conditions=TAG_CONDITIONS, takes_rest=True),
+    Route("PUT", "/v1/kv/{key}", _put, "waits", Rights.APPLICATION, _OF_WRITES, conditions=TAG_CONDITIONS, takes_rest=True),
 )
 PLUGIN_ROUTES: Final = (
-    Route("POST", "/v1/query", _query, "reads", _OF_READS),
-    Route("POST", "/v1/command", _command, "waits", _OF_WRITES),
+    Route("POST", "/v1/query", _query, "reads", Rights.APPLICATION, _OF_READS),
+    Route("POST", "/v1/command", _command, "waits", Rights.APPLICATION, _OF_WRITES),
 )

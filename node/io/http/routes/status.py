@@ -7,6 +7,7 @@ import trio
 from node.io.http.calls import Call, Route, status_of
 from node.io.http.wire import RETRY_AFTER, HttpError, Response, bad_request, json_response, unavailable
 from node.io.monitoring.metrics import CONTENT_TYPE
+from node.protocol import Rights
 from node.replica.finality import NoProof, to_json
 from node.replica.status import is_rejoining
 from node.version import VERSION
@@ -113,13 +114,14 @@ async def _server(call: Call) -> Response:
 
 
 ROUTES: Final = (
-    Route("GET", "/livez", _live, "checks"),
-    Route("GET", "/readyz/serve", _ready_to_serve, "checks"),
-    Route("GET", "/readyz/write", _ready_to_write, "checks"),
-    Route("GET", "/metrics", _metrics, "checks"),
-    Route("GET", "/status", _status, "checks"),
-    Route("GET", "/v2", _server, "checks"),
-    Route("GET", "/v2/health/live", _live, "checks"),
-    Route("GET", "/v2/health/ready", _ready_to_serve, "checks"),
+    Route("GET", "/livez", _live, "checks", Rights.PROBE),
+    Route("GET", "/readyz/serve", _ready_to_serve, "checks", Rights.PROBE),
+    Route("GET", "/readyz/write", _ready_to_write, "checks", Rights.PROBE),
+    Route("GET", "/metrics", _metrics, "checks", Rights.PROBE),
+    Route("GET", "/status", _status, "checks", Rights.MONITORING),
+    Route("GET", "/v2", _server, "checks", Rights.MONITORING),
+    Route("GET", "/v2/health/live", _live, "checks", Rights.PROBE),
+    Route("GET", "/v2/health/ready", _ready_to_serve, "checks", Rights.PROBE),
 )
-BFT_ROUTES: Final = (Route("GET", "/v1/proof", _proof, "reads", ("index",)),)
+BFT_ROUTES: Final = (Route("GET", "/v1/proof", _proof, "reads", Rights.OPERATOR, ("index",)),)
+"""A proof contains its entry, with the commands of all clients. So whoever may ask for proofs can read the log."""

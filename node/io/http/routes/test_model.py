@@ -11,6 +11,7 @@ from node.io.http.calls import Call, Route
 from node.io.http.parameters import check_boolean, check_integer, check_object, show
 from node.io.http.tensors import inference_response, read_data, read_identity, read_outputs, split_body
 from node.io.http.wire import HttpError, Response, bad_request
+from node.protocol import Rights
 
 NAME: Final = "simple"
 VERSION: Final = "1"
@@ -74,6 +75,6 @@ def _tensor(values: list[int]) -> dict[str, Any]:
 
 
 ROUTES: Final = (
-    Route("POST", f"/v2/models/{NAME}/infer", _infer, "reads"),
-    Route("POST", f"/v2/models/{NAME}/versions/{{version}}/infer", _infer, "reads"),
+    Route("POST", f"/v2/models/{NAME}/infer", _infer, "reads", Rights.MONITORING),
+    Route("POST", f"/v2/models/{NAME}/versions/{{version}}/infer", _infer, "reads", Rights.MONITORING),
 )

@@ -22,7 +22,7 @@ from node.io.http.listen import HttpServer
 from node.io.http.routes.ranking import INFER_PATH
 from node.io.http.wire import Head
 from node.io.monitoring.metrics import Metrics
-from node.protocol import Answer
+from node.protocol import Answer, Rights
 from node.ranking import queries
 
 
@@ -85,7 +85,7 @@ async def test_both_ways_give_the_same_bytes(changes: dict[str, Any]) -> None:
             {**ask_for(user, k=2), "outputs": [{"name": "scores"}]}, ask_for(user, k=2, new_items=1),
         ):  # fmt: skip
             for head, data in (posted(body), posted(body, **{"accept-encoding": "gzip"})):
-                expected = await app.answer(Request(head, data, "", 0.0, lambda: False))
+                expected = await app.answer(Request(head, data, "", 0.0, lambda: False, Rights.OPERATOR))
                 assert expected.status == 200
                 assert respond(app, head, data, 0.0) == expected.render(keep_alive=True)
 
@@ -180,7 +180,7 @@ async def test_each_request_of_a_batch_gets_its_own_response(clock: SimpleNamesp
     responses = app.direct.responses([(*request, 0.0) for request in requests], False)
     assert node.batches == [4, 7, 3]
     for user, (request, response) in enumerate(zip(requests, responses, strict=True)):
-        expected = await app.answer(Request(*request, "", 0.0, lambda: False))
+        expected = await app.answer(Request(*request, "", 0.0, lambda: False, Rights.OPERATOR))
         assert response == (b"" if user == 5 else expected.render(keep_alive=True))
 
 

@@ -21,7 +21,7 @@ from node.io.http.tensors import FLOATS, HEADER_LENGTH, INTEGERS
 from node.io.http.wire import JSON, Head, WireError
 from node.kv.machine import KvMachine
 from node.machine import QueryError
-from node.protocol import Answer, Code, QueryRefused
+from node.protocol import Answer, Code, QueryRefused, Rights
 from node.ranking import RankingMachine, RankingSettings
 
 FEED = "/v2/models/feed"
@@ -154,7 +154,7 @@ async def test_no_request_causes_an_internal_error_or_depends_on_how_it_arrives(
             seen[request] += 1
             continue
         popular = app.overload.popular_items(*request)
-        response = await app.answer(Request(*request, "", 0.0, lambda: False))
+        response = await app.answer(Request(*request, "", 0.0, lambda: False, Rights.OPERATOR))
         assert response.status != 500, data
         assert popular is None or response.status in (200, 403, 405, 421, 503), data
         assert response.render(keep_alive=True).partition(b"\r\n\r\n")[2] == response.body

@@ -295,7 +295,7 @@ async def test_after_stop_listening_new_connections_are_refused_and_waiting_ones
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_connect_later, place)
                 with trio.fail_after(5):
-                    (taken,) = await acceptor.accept()
+                    ((taken, _),) = await acceptor.accept()
                 taken.close()
 
 
@@ -313,7 +313,7 @@ async def test_connections_that_waited_since_before_the_server_started_are_no_si
         with Acceptor(listener.socket, 256) as acceptor:
             for is_late in (False, True):
                 socket.create_connection(place, timeout=5).close()
-                for taken in await acceptor.accept():
+                for taken, _ in await acceptor.accept():
                     taken.close()
                 if is_late:
                     with pytest.raises(ConnectionRefusedError):

@@ -25,7 +25,7 @@ from node.io.config.config import Address, TlsFiles
 from node.io.http.api import Limits, serve_http
 from node.io.monitoring.metrics import Metrics
 from node.io.security import certificates
-from node.protocol import Code, QueryRefused
+from node.protocol import Code, QueryRefused, Rights
 from sim.local.folder.ports import HOST, find_row
 from sim.script import LocalCluster
 
@@ -107,7 +107,7 @@ async def gateway(folder: Path, machine: str = "ranking") -> AsyncIterator[Gatew
     made = Gateway(0, [FakeNode() for _ in range(3)], [Metrics(process=False) for _ in range(3)], [])
     authority, cluster = folder / "ca", made.nodes[0].cluster
     certificates.create_authority(authority, cluster)
-    certificates.issue_client(authority, folder / "ridethrough", cluster, "default")
+    certificates.issue_client(authority, folder / "ridethrough", cluster, "default", rights=Rights.APPLICATION)
     shutil.copy(authority / "ca.pem", folder / "ridethrough")
 
     async def serve(place: int, task_status: trio.TaskStatus[Address]) -> None:

@@ -11,6 +11,7 @@ from http_world import FakeNode, ask_for, request
 from node.io.http.api import App, Limits
 from node.io.http.calls import Request
 from node.io.http.wire import Response, WireError, parse_head, split_path, unpack_body
+from node.protocol import Rights
 
 
 def test_a_head_contains_path_headers_body_length_and_whether_the_connection_stays_open() -> None:
@@ -79,7 +80,7 @@ def test_a_target_may_be_a_whole_url(target: bytes, host: str, path: str, query:
 )
 async def test_the_host_of_a_whole_url_is_checked_in_place_of_the_header(host: bytes, headers: bytes, status: int) -> None:
     head = parse_head(b"GET http://%b/livez HTTP/1.1\r\n%b" % (host, headers))
-    assert (await App(FakeNode()).answer(Request(head, b"", "", 0.0, lambda: False))).status == status
+    assert (await App(FakeNode()).answer(Request(head, b"", "", 0.0, lambda: False, Rights.OPERATOR))).status == status
 
 
 def test_a_response_states_the_length_of_its_body_even_if_the_body_is_left_out() -> None:

@@ -39,7 +39,7 @@ class Watched:
             self.start(instance)
 
         [documented] = re.findall(r"```yaml\n(.*?)```", (DOCS / "how-to/monitor-a-cluster.md").read_text(), re.DOTALL)
-        home = Path(shutil.copytree(folder / "cluster/clients/default", folder / "prometheus"))
+        home = Path(shutil.copytree(folder / "cluster/clients/monitoring", folder / "prometheus"))
         (home / "prometheus.yml").write_text(documented.replace("10.0.0.", "127.0.0.").replace(":8101", f":{port + 1}"))
         shutil.copy(DOCS / "monitoring/alerts.yml", home)
         subprocess.run(["promtool", "check", "config", "prometheus.yml"], cwd=home, check=True, stdout=subprocess.DEVNULL)

@@ -109,7 +109,7 @@ def test_a_deployed_cluster_serves_loses_its_leader_and_gets_a_new_host_for_it(h
     where = client_file.load(Path(shutil.copytree(hosts.deployed / "clients" / "default", tmp_path / "client")))
     with SyncClient(where.members, where.tls, cluster=where.cluster) as client:
         client.submit(kv.put(b"key", b"first"))
-        with pytest.raises(NotDone, match="only the operator may change the members"):  # this is an application's certificate
+        with pytest.raises(NotDone, match="needs a certificate for an operator"):  # this is an application's certificate
             client.run(lambda asks: asks.change_members(["n1"], ["n1", "n2", "n3"]))
         client.wait_connected(leader=True)
         leader = client.leader
@@ -161,7 +161,7 @@ def ask_as_kubernetes_does(node: RealNode, where: ClusterAddress, folder: Path) 
 def test_each_host_gets_its_own_key_and_no_other(on_hosts: Path) -> None:
     keys = {path.read_text(encoding="utf-8"): path for path in on_hosts.rglob("*key.pem")}
     assert sorted(str(path.relative_to(on_hosts)) for path in keys.values()) == [
-        "ca/ca-key.pem", "clients/default/key.pem", "clients/operator/key.pem",
+        "ca/ca-key.pem", "clients/default/key.pem", "clients/monitoring/key.pem", "clients/operator/key.pem",
         "nodes/n1/key.pem", "nodes/n2/key.pem", "nodes/n3/key.pem",
     ]  # fmt: skip
     assert {path.stat().st_mode & 0o777 for path in keys.values()} == {0o600}

@@ -70,7 +70,7 @@ def all_serve(status: deployed_status.DeployedStatus) -> bool:
 
 def proof_from(folder: Path, port: int, index: int) -> bytes:
     """Ask the node at 127.0.0.1, which belongs to this operator's folder, for the proof that an entry is final."""
-    client = folder / "clients" / "default"
+    client = folder / "clients" / "operator"
     context = ssl.create_default_context(cafile=client / "ca.pem")
     context.load_cert_chain(client / "cert.pem", client / "key.pem")
     wait_for(folder, lambda status: (status.nodes[folder.name].status or {"applied_index": 0})["applied_index"] >= index)
@@ -131,6 +131,30 @@ def test_commands_that_need_local_processes_refuse_and_say_what_to_do_instead(st
             if advice.systemd != advice.kubernetes:
                 assert (text in error) == (kind in (platform, "client")), error
     assert sorted(folder.rglob("*")) == before
+
+
+def rights_in(folder: Path) -> dict[str, str]:
+    return {entry["name"]: entry["rights"] for entry in ask(folder, "certificates")["certificates"] if entry["rights"]}
+
+
+def test_each_client_of_a_new_cluster_has_the_least_rights_that_serve(stopped: dict[str, Path]) -> None:
+    usual = {"client/default": "application", "client/monitoring": "monitoring", "client/operator": "operator"}
+
+    assert rights_in(stopped["systemd"]) == usual
+    assert rights_in(stopped["kubernetes"]) == usual | {"client/probe": "monitoring"}
+
+
+def test_a_cluster_without_a_client_for_monitoring_can_get_one(tmp_path: Path) -> None:
+    folder = deploy(tmp_path / "hosts")
+    shutil.rmtree(folder / "clients" / "monitoring")  # as 0.8.0 has made the folder
+    run(folder, "deploy", folder, "--update")
+    assert "certificates issue monitoring monitoring" in (folder / "README.txt").read_text(encoding="utf-8")
+
+    run(folder, "certificates", "issue", "monitoring", "monitoring")
+
+    assert rights_in(folder)["client/monitoring"] == "monitoring"
+    assert access.load(client_copy(folder, "monitoring")).address.members == access.load(folder).address.members
+    assert "choose another name" in run(folder, "certificates", "issue", "monitoring", "operator", code=2)
 
 
 @pytest.mark.parametrize("words", ["certificates", "certificates renew", "backup new", "remove n1", "promote n1", "replace n1"])
@@ -280,10 +304,11 @@ def test_the_model_is_managed_from_any_folder_of_a_bft_cluster_with_several_oper
     assert ask(ann, "import", "rows.csv", "--item", "shop")["imported"] == 0
     assert "imported before" in run(tmp_path / "cid", "import", "rows.csv", code=2)
     assert ask(client, "status")["model"]["usage"]["users"]["used"] == 2
-    assert ask(client, "export", "out")["users"] == 2
+    assert "clients/operator" in run(client, "export", "out", code=2)
+    assert ask(tmp_path / "bob", "export", "out")["users"] == 2
     assert ask(ann, "load", "out")["items"] == 2
     assert ask(client, "observe", "1:2")["observed"] == 1
-    assert ask(client, "publish", "monday")["serving"] == "monday"
+    assert ask(tmp_path / "bob", "publish", "monday")["serving"] == "monday"
     assert "north" in ask(client, "rank", "--user", "Ben", "--consistency", "linearizable")["items"]
 
     Path("proof.json").write_bytes(proof_from(ann, http, ask(client, "observe", "1:3")["index"]))

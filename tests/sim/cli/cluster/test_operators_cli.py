@@ -66,7 +66,7 @@ def test_each_operator_gets_only_their_own_node_of_the_same_cluster(folder: Path
 
     assert json.loads(run("certificates", "revoke", "bob.default", "--folder", cluster, "--json"))["name"] == "client/bob.default"
     renewed = json.loads(run("certificates", "renew", "--folder", cluster, "--json"))["renewed"]
-    assert [one["name"] for one in renewed] == ["node/bob", "client/bob.default", "client/bob.operator"]
+    assert [one["name"] for one in renewed] == ["node/bob", "client/bob.default", "client/bob.monitoring", "client/bob.operator"]
     config_file.load(cluster / "nodes" / "bob" / "config.toml")
     assert "consent" in run("add", "--host", "127.0.0.9=E", "--folder", cluster, code=2)
 
