@@ -20,7 +20,7 @@ from node.admin import client_files
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import PRIVATE, ClusterFolder, node_names
+from node.admin.folder import ClusterFolder, node_names
 from node.io.config.config import ConfigError
 from node.io.durable_file import exclusive, new_folder
 from node.io.file_lookup import exists, glob
@@ -142,7 +142,7 @@ def issue(cluster: Certified, name: str, rights: Rights) -> CertificateEntry:
         if exists(folder) or f"client/{certified_name}" in revoked:
             raise ClusterError(f"the cluster has had a client {name!r} already, and its rights never change; choose another name")
         try:
-            with new_folder(folder, mode=PRIVATE) as home:
+            with new_folder(folder) as home:
                 certificates.issue_client(cluster.authority, home, cluster.cluster, certified_name, rights=rights)
                 client_files.copy_public(source, home)
             return _entry(f"client/{certified_name}", folder / CERTIFICATE, revoked)

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
+
 from node.system import user_id
 
 EVERYBODY: Final = "*"
