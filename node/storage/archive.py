@@ -82,6 +82,10 @@ class Archive:
 
     def start(self, last_index: int, effects: Effects) -> None:
         """Begin the first generation if there is none. `last_index`: where the log ends."""
+        if self._generations and not self._settings.is_on:
+            # The operator has switched the archive off. Its segments stay, but a marker would promise the later ones, too.
+            self._replace([], (), effects)
+            return
         if self._generations or self._settings.limit_bytes == NO_LIMIT:
             return
         ops: list[Op] = []
@@ -101,7 +105,7 @@ class Archive:
 
     def limit(self, effects: Effects) -> None:
         """Begin a new generation and delete an old one, if the limit calls for it. To be called several times a second."""
-        if not self._generations or not self._settings.is_on:
+        if not self._generations:
             return
         if self._gate.is_rotating or self._gate.last_rotation == self._measured_rotation:
             return

@@ -82,6 +82,20 @@ def test_each_generation_keeps_its_snapshot_and_all_later_segments_across_a_rest
     assert node.archived() == list(range(older.segment, node.archived()[-1] + 1))
 
 
+def test_an_archive_that_is_switched_off_keeps_its_segments_but_promises_no_more():
+    node = Node()
+    node.upgrade()
+    node.fill(2)
+    before = node.archived()
+
+    node.archive = replace(LIMITED, is_on=False)
+    node.boot()
+    node.run(0.5)
+
+    assert node.archived() == before != []
+    assert not generations(node.disk.names())
+
+
 def test_the_archive_of_an_earlier_release_stays_and_only_the_new_one_is_limited():
     node = Node()
     node.fill(10)
