@@ -8,6 +8,7 @@ import contextlib
 import errno
 import os
 import shutil
+import stat
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -122,12 +123,15 @@ def sync_tree(folder: Path) -> None:
 
 
 @contextlib.contextmanager
-def new_folder(target: Path, *, last: str | None = None, mode: int = private_files.FOLDER_MODE) -> Iterator[Path]:
+def new_folder(
+    target: Path, *, last: str | None = None, mode: int = private_files.FOLDER_MODE, keeps_mode: bool = False
+) -> Iterator[Path]:
     """Provide a hidden folder to fill. At the end of the `with` block it becomes `target`, durably. After an exception or a kill,
     `target` is as it was, and the next call removes the remains. The hidden folder's path must not be written into a file.
 
-    `target` must be vacant (`is_vacant`). If it is a link, the link stays. If it exists, it keeps its permissions, so the
-    caller must make private what it puts there. Otherwise it gets `mode`.
+    `target` must be vacant (`is_vacant`). If it is a link, the link stays. `mode` limits its permissions, because whoever
+    can write to a cluster's folder controls the cluster. But a `target` that exists keeps them with `keeps_mode`, or if it
+    belongs to another user. So the caller must make private what it puts there.
 
     Some folders cannot be replaced, such as a mount point or the current folder. Their new content is moved in name by name, and
     `last` only when the others are durable. So name the file or folder without which readers refuse the whole.
@@ -148,9 +152,14 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = private_fil
             _require_vacant(target)  # another process may have finished meanwhile
             if exists(target) and not in_place:
                 shutil.copystat(target, unfinished)
+                if not keeps_mode:
+                    _limit_permissions(unfinished, mode)
             yield unfinished
             sync_tree(unfinished)
             if in_place:
+                if not keeps_mode:
+                    with contextlib.suppress(OSError):  # it may belong to another user, or its file system may have no modes
+                        _limit_permissions(target, mode)
                 _list_moves(unfinished, last)
                 _move_up(unfinished)
             else:
@@ -160,6 +169,10 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = private_fil
                 _discard(unfinished)
             raise
     sync_path(target if in_place else target.parent)  # the parent of a volume need not be readable
+
+
+def _limit_permissions(folder: Path, mode: int) -> None:
+    folder.chmod(stat.S_IMODE(folder.stat().st_mode) & (mode | stat.S_ISGID | stat.S_ISVTX))
 
 
 def remove_folder(folder: Path) -> None:
@@ -305,7 +318,7 @@ def new_files(target: Path, *, last: str | None = None, mode: int = private_file
     `is_half_replaced` is true. If a kill interrupts that, the next call finishes it first."""
     if is_vacant(target):
         is_new = not exists(target)
-        with new_folder(target, last=last, mode=mode) as unfinished:
+        with new_folder(target, last=last, mode=mode, keeps_mode=True) as unfinished:
             if is_new:
                 private_files.give_to_sudo_caller(unfinished)
             yield unfinished

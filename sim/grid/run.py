@@ -173,7 +173,7 @@ class PreparedGrid:
         # Older tables and plots go, also in other formats, because they would show other runs.
         to = self.folder / RESULTS
         shutil.rmtree(to, ignore_errors=True)
-        with durable_file.new_folder(to) as unfinished:
+        with durable_file.new_folder(to, keeps_mode=True) as unfinished:
             results.write_tables(self.result, unfinished, self.formats)
             plot.draw_all(self.result, unfinished)
             for panels in self.panels:

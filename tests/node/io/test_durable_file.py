@@ -14,7 +14,7 @@ CONTENT = {"a-manifest": "all", "data/one": "1", "two": "2"}
 
 
 def write(target: Path) -> None:
-    with new_folder(target, last="a-manifest") as folder:
+    with new_folder(target, last="a-manifest", keeps_mode=True) as folder:
         (folder / "data").mkdir()
         for name, text in CONTENT.items():
             (folder / name).write_text(text)
@@ -78,13 +78,13 @@ def test_a_link_stays_and_an_empty_folder_keeps_its_permissions(tmp_path: Path) 
     assert stat.S_IMODE((tmp_path / "real").stat().st_mode) == 0o710
 
 
-def test_a_new_volume_is_empty_and_keeps_its_lost_and_found_and_its_permissions(tmp_path: Path) -> None:
+def test_a_new_volume_is_empty_keeps_its_lost_and_found_and_is_closed_to_others(tmp_path: Path) -> None:
     (tmp_path / "volume" / "lost+found").mkdir(parents=True)
     (tmp_path / "volume").chmod(0o755)
     with new_folder(tmp_path / "volume") as folder:
         (folder / "file").touch()
     assert sorted(os.listdir(tmp_path / "volume")) == ["file", "lost+found"]
-    assert stat.S_IMODE((tmp_path / "volume").stat().st_mode) == 0o755
+    assert stat.S_IMODE((tmp_path / "volume").stat().st_mode) == 0o700
 
 
 def test_a_folder_with_content_is_refused(tmp_path: Path) -> None:

@@ -116,9 +116,9 @@ def run(line: str) -> None:
     assert "Traceback" not in done.stderr
 
 
-def assert_private(shared: Path, *public: str) -> None:
+def assert_private(shared: Path) -> None:
     assert list((shared / "out").iterdir())
-    assert open_to_others(shared) == {"out", *public}
+    assert open_to_others(shared) == {"out"}
     assert mode(shared) == 0o777
     assert mode(shared / "out") == 0o777
 
@@ -147,7 +147,8 @@ def test_a_cluster_its_exports_and_its_backups_are_private(shared: Path) -> None
 
     assert "u1" in (shared / "users.csv").read_text()
     assert (shared / "recovered" / "cluster.toml").exists()
-    assert_private(shared, "backup", "recovered")
+    assert open_to_others(shared) == set()
+    assert mode(shared) == 0o777
 
 
 @pytest.mark.parametrize(
@@ -171,17 +172,12 @@ def test_the_recording_and_the_archives_of_a_crash_test_are_private(real_disk: N
 
 
 @pytest.mark.process
-def test_of_a_deployment_others_see_only_the_instructions(shared: Path) -> None:
-    run(DEPLOYMENT)
+@pytest.mark.parametrize("line", [DEPLOYMENT, KEYS])
+def test_a_folder_with_keys_is_closed_although_it_was_open_while_it_was_empty(shared: Path, line: str) -> None:
+    run(line)
 
-    assert_private(shared, "out/README.txt")
-
-
-@pytest.mark.process
-def test_of_an_operators_keys_others_see_only_the_public_parts(shared: Path) -> None:
-    run(KEYS)
-
-    assert_private(shared, "out/member.toml", "out/ca.pem")
+    assert list((shared / "out").iterdir())
+    assert open_to_others(shared) == set()
 
 
 def test_what_a_script_records_is_private(shared: Path) -> None:
