@@ -21,9 +21,9 @@ Ordering rules. Comments, tests and documents refer to them by number.
      `Echo`, which only decide who tries to lead, or carry stamps of what is durable already.
    - BFT waits with `Proposal`, `Vote`, `Timeout` and `CheckpointVote`.
    - BFT sends at once: `Certificates` and `Blocks`, which the receiver verifies; `Batch`, whose storage only a vote promises;
-     `Handover`, which is a certificate, too; `Consent`, `ChangeConsent` and `Presence`, which are signed, but promise nothing
-     about the disk; `ReadRequest` and `ReadReply`; and `BatchRequest`, `BlockRequest`, `NewsRequest`, `RollCall`, `Probe` and
-     `ProbeReply`, which only ask or measure.
+     `Handover`, which is a certificate, too; `Consent`, `ChangeConsent`, `Presence` and `Needs`, which are signed, but promise
+     nothing about the disk; `ReadRequest` and `ReadReply`; and `BatchRequest`, `BlockRequest`, `NewsRequest`, `RollCall`, `Probe`
+     and `ProbeReply`, which only ask or measure.
 
    It is easy to overlook that a candidate's vote request must wait. Suppose that it did not, and the candidate lost power just
    after sending it. The new term and the last log entry would be lost, because they were not synced yet. After the restart, the
@@ -241,7 +241,7 @@ class CoreView:
     commit_height: int = 0
     """With BFT: the height of the last committed block. Unlike `commit_index`, it also grows while nobody writes."""
     idle_interval: int = 0
-    """With BFT: how long a leader waits before it proposes an empty block. 0 if an idle cluster commits nothing."""
+    """With BFT: how long a leader waits before it proposes an empty block. 0 if an idle cluster commits nothing, or rests."""
     response_time: int = 0
     """How long the quickest quorum takes at least to store a message and answer it, by the very latest measurements. It can be 0
     in a quick cluster."""

@@ -30,6 +30,7 @@ storage       what a member stores, and how it catches up
 policy        who leads a round, and how long it may take
 tuning        watches the members and the load: slow members, alarms, pauses that collect writes
 epochs        changes of the committee
+demand        lets an idle chain rest, and makes checkpoints on request
 
 This package may import the shared modules of `consensus`, but no clock, I/O or system randomness.
 """

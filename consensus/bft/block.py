@@ -34,10 +34,12 @@ PROBATION_VERSION: Final = 3
 """Version of a block with `Rotation.probation`. Its fields are those of version 2."""
 ENDING_VERSION: Final = 4
 """Version of a block with an `Ending`. Its roster and its consents come first, and then a whole block of an earlier version."""
+ON_DEMAND_VERSION: Final = 5
+"""Version of a block with `OnDemand`. Its two fields come first, and then a whole block of version 1, 2 or 3."""
 MAX_BATCHES: Final = 256
 """Maximum number of batches in a block."""
 _MAX_ARRAYS: Final = 512
-"""Maximum number of MessagePack arrays in an encoded block. A block has up to two for each member, and a few more."""
+"""Maximum number of MessagePack arrays in an encoded block. A block has up to three for each member, and a few more."""
 _DIGEST: Final = 32
 _MAX_INT: Final = (1 << 63) - 1
 
@@ -86,6 +88,25 @@ class Ending:
 
 
 @dataclass(slots=True, frozen=True)
+class SignedNumber:
+    """A member's consent to blocks on demand up to a height, or its request for a checkpoint after a log index (`demand`)."""
+
+    member: NodeId
+    number: int
+    signature: bytes
+
+
+@dataclass(slots=True, frozen=True)
+class OnDemand:
+    """What a block carries once its chain has switched to blocks and checkpoints on demand (`policy.on_demand`)."""
+
+    checkpoint_index: int
+    """Log index of the newest checkpoint from the switch up to this block. If there is none: that at which the epoch began."""
+    signatures: tuple[SignedNumber, ...] = ()
+    """In the block that switches, the consents of all members. In a later one, the requests for its checkpoint, if any."""
+
+
+@dataclass(slots=True, frozen=True)
 class Block:
     """A block. It has one log entry for each of its batches, in order, and then the mark if it has one."""
 
@@ -123,6 +144,8 @@ class Block:
     """None until the chain has switched to the schedule that follows the power domains."""
     ending: Ending | None = None
     """None until a block has ended the epoch."""
+    on_demand: OnDemand | None = None
+    """None until the chain has switched to blocks on demand, and in a block with an `ending`."""
 
     @property
     def successor(self) -> Roster | None:
@@ -150,6 +173,7 @@ def make_block(
     schedule: tuple[int, ...],
     rotation: Rotation | None = None,
     ending: Ending | None = None,
+    on_demand: OnDemand | None = None,
 ) -> Block:
     """Return a block with its encoding and its digest, which covers every field."""
     fields = [epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule]
@@ -158,6 +182,9 @@ def make_block(
     else:
         version = PROBATION_VERSION if rotation.probation else ROTATION_VERSION
         values = [version, *fields, (rotation.domains, rotation.exile, rotation.failures, rotation.consents)]
+    if on_demand is not None:
+        signatures = [(one.member, one.number, one.signature) for one in on_demand.signatures]
+        values = [ON_DEMAND_VERSION, on_demand.checkpoint_index, signatures, *values]
     if ending is not None:
         roster = b"" if ending.successor is None else ending.successor.encode()
         consents = [(one.member, one.last_index, one.last_height, one.signature) for one in ending.consents]
@@ -165,7 +192,7 @@ def make_block(
     encoded = pack(values)
     return Block(
         epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule,
-        encoded, block_digest(encoded), rotation, ending,
+        encoded, block_digest(encoded), rotation, ending, on_demand,
     )  # fmt: skip
 
 
@@ -181,7 +208,7 @@ def batch_digest(kind: int, payload: bytes) -> bytes:
 
 MAX_ENCODED_BYTES: Final = 64 << 10
 """Longest block that is decoded, in bytes. Decoding comes before any signature check, so it must be cheap. With a committee of 64
-members a block has at most about 19 KiB, besides the roster of the next committee."""
+members a block has at most about 24 KiB, besides the roster of the next committee."""
 
 
 def decode_stored_block(data: bytes) -> Block:
@@ -190,8 +217,8 @@ def decode_stored_block(data: bytes) -> Block:
         return decode_block(data)
     except BlockError:
         version = _stated_version(data)
-        if version > ENDING_VERSION:
-            raise NewerFormat(newer("a block", version, ENDING_VERSION)) from None
+        if version > ON_DEMAND_VERSION:
+            raise NewerFormat(newer("a block", version, ON_DEMAND_VERSION)) from None
         raise
 
 
@@ -210,14 +237,16 @@ def decode_block(data: bytes) -> Block:
         raise BlockError(f"a block of {len(data)} bytes; at most {MAX_ENCODED_BYTES} are allowed")
     try:
         value = unpack_arrays(data, _MAX_ARRAYS)
-        ending = None
+        ending, on_demand = None, None
         if value[0] == ENDING_VERSION:
             ending, value = _decode_ending(value[1], value[2]), value[3:]
+        elif value[0] == ON_DEMAND_VERSION:
+            on_demand, value = _decode_on_demand(value[1], value[2]), value[3:]
         (version, epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule) = value[:13]
         numbers = [epoch, round, height, index, weight, mark, *marked, *schedule]
         numbers += [number for row in standing for number in row]
         if version not in (VERSION, ROTATION_VERSION, PROBATION_VERSION):
-            raise BlockError(f"a block of version {version}; this program reads versions {VERSION} to {ENDING_VERSION}")
+            raise BlockError(f"a block of version {version}; this program reads versions {VERSION} to {ON_DEMAND_VERSION}")
         rotation = None if version == VERSION else _decode_rotation(value[13], len(standing), version == PROBATION_VERSION)
         if any(type(number) is not int or not 0 <= number <= _MAX_INT for number in numbers):
             raise BlockError("a number has the wrong type or is out of range")
@@ -240,7 +269,7 @@ def decode_block(data: bytes) -> Block:
         raise BlockError(f"malformed block: {type(error).__name__}") from None
     made = make_block(
         epoch, round, height, author, justify, tuple(payload), index, weight, mark, (marked[0], marked[1]),
-        tuple((row[0], row[1]) for row in standing), tuple(schedule), rotation, ending,
+        tuple((row[0], row[1]) for row in standing), tuple(schedule), rotation, ending, on_demand,
     )  # fmt: skip
     if made.encoded != data:
         # A block must have exactly one encoding, or it would have several digests.
@@ -272,6 +301,18 @@ def _decode_ending(roster: Any, rows: Any) -> Ending:
     if type(roster) is not bytes:
         raise BlockError("its roster is not of type bytes")
     return Ending(decode_roster(roster) if roster else None, tuple(consents))
+
+
+def _decode_on_demand(checkpoint_index: Any, rows: Any) -> OnDemand:
+    numbers = [checkpoint_index] + [row[1] for row in rows]
+    if any(type(value) is not int or not 0 <= value <= _MAX_INT for value in numbers):
+        raise BlockError("a number has the wrong type or is out of range")
+    signatures = []
+    for member, number, signature in rows:
+        if type(member) is not str or type(signature) is not bytes:
+            raise BlockError("a field of a consent or a request has the wrong type")
+        signatures.append(SignedNumber(member, number, signature))
+    return OnDemand(checkpoint_index, tuple(signatures))
 
 
 def genesis(committee: Committee) -> Block:

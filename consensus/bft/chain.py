@@ -18,9 +18,10 @@ been missing in the last `Timing.exile` blocks gets no turn until it votes again
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from consensus.bft.block import MAX_BATCHES, Block, Ending, Rotation, make_block
+from consensus.bft.block import MAX_BATCHES, Block, Ending, Rotation, SignedNumber, make_block
 from consensus.bft.certificates import QuorumCertificate, decode_qc
 from consensus.bft.committee import Committee
+from consensus.bft.policy import on_demand
 from consensus.bft.policy import rotation as rotating
 from consensus.bft.signing import Keyring, change_statement
 from consensus.bft.timing import Timing
@@ -33,7 +34,7 @@ _DIGEST: Final = int(EntryKind.DIGEST)
 _CHECKPOINT: Final = int(EntryKind.CHECKPOINT)
 _FIELDS: Final = (
     "epoch", "round", "height", "author", "justify", "payload", "index", "weight", "mark", "marked", "standing", "rotation",
-    "schedule", "ending",
+    "schedule", "ending", "on_demand",
 )  # fmt: skip
 
 type Leader = Callable[[Block, int], NodeId]
@@ -80,11 +81,12 @@ def extend(
     timing: Timing,
     consents: tuple[bytes, ...] = (),
     ending: Ending | None = None,
+    signatures: tuple[SignedNumber, ...] = (),
 ) -> Block:
     """Return the block that `author` proposes in `round` as a child of `parent`. `justify` is the encoded certificate of
     `parent`; `batches` are (digest, payload size in bytes) in order. With the `consents` of all members, the block switches to
     the schedule that follows the committee's power domains, or to probation if the chain has that schedule already. With
-    `ending`, it ends the epoch.
+    `ending`, it ends the epoch. With `signatures`, it switches to blocks on demand, or has a requested checkpoint (`demand`).
 
     Raises ValueError if the round is not above the parent's, the author is not a member, or there are more batches than the
     block may have. Raises CertificateError, a subclass, if `justify` is malformed.
@@ -95,7 +97,7 @@ def extend(
     elif consents:
         domains = committee.domain_numbers()
     inherited = _inherited_rotation(parent, domains, consents, bool(timing.probation_from_start), timing)
-    return _child(parent, justify, round, author, batches, committee, timing, inherited, ending)
+    return _child(parent, justify, round, author, batches, committee, timing, inherited, ending, signatures)
 
 
 def _inherited_rotation(
@@ -136,6 +138,7 @@ def _child(
     timing: Timing,
     inherited: Rotation | None,
     ending: Ending | None,
+    signatures: tuple[SignedNumber, ...],
 ) -> Block:
     """See `extend`. `inherited`: see `_inherited_rotation`."""
     if round <= parent.round:
@@ -159,6 +162,9 @@ def _child(
     if ending is not None:
         mark = _CHECKPOINT if parent.ending is None else 0
     elif weight >= timing.snapshot_bytes or since >= timing.idle_heights:
+        mark = _CHECKPOINT
+    elif on_demand.is_checkpoint_requested(parent, signatures):
+        sometimes("a block has a checkpoint that the members have requested")
         mark = _CHECKPOINT
     elif index > marked[1] and since >= timing.mark_heights:
         # The blocks themselves use journal space, too. Their size is added only here, when a mark is due anyway. If it were added
@@ -186,16 +192,19 @@ def _child(
         schedule = _schedule(height, standing, committee, timing)
     else:
         schedule = parent.schedule
+    demand = None
+    if ending is None:
+        demand = on_demand.of_child(parent, signatures, index if mark == _CHECKPOINT else 0, committee)
     return make_block(
         committee.epoch, round, height, author, justify, tuple(digest for digest, _ in batches),
-        index, weight, mark, marked, standing, schedule, rotation, ending,
+        index, weight, mark, marked, standing, schedule, rotation, ending, demand,
     )  # fmt: skip
 
 
 def why_invalid(block: Block, parent: Block, sizes: Sequence[int], committee: Committee, timing: Timing) -> str:
     """Return the reason why `block` is not exactly the child of `parent` that `extend` computes, or an empty string if it
     is. `sizes` are the payload bytes of its batches, in order; raises ValueError if their number is wrong. Does not check whether
-    the author leads the round, nor whether the certificate and the consents are valid."""
+    the author leads the round, nor whether the certificate and the other signatures are valid."""
     if len(sizes) != len(block.payload):
         raise ValueError(f"{len(sizes)} sizes of {len(block.payload)} batches")
     if len(sizes) > 1 and sum(sizes) > timing.block_bytes:
@@ -212,7 +221,10 @@ def why_invalid(block: Block, parent: Block, sizes: Sequence[int], committee: Co
         # The block says what it switches to, not this node's settings: every member must accept a certified chain.
         claimed = block.rotation or Rotation((), 0, ())
         inherited = _inherited_rotation(parent, claimed.domains, claimed.consents, claimed.probation, timing)
-        expected = _child(parent, block.justify, block.round, block.author, batches, committee, timing, inherited, block.ending)
+        signatures = () if block.on_demand is None else block.on_demand.signatures
+        expected = _child(
+            parent, block.justify, block.round, block.author, batches, committee, timing, inherited, block.ending, signatures
+        )
     except ValueError as error:
         return str(error)
     if expected.encoded == block.encoded:

@@ -22,6 +22,7 @@ from consensus.bft import chain, rules, status
 from consensus.bft.block import MAX_BATCHES, Block, BlockError, Ending, decode_block
 from consensus.bft.certificates import CertificateError, CertificateVerifier, QuorumCertificate, TimeoutCertificate
 from consensus.bft.committee import Committee
+from consensus.bft.demand.part import Demand
 from consensus.bft.disagreement import Hashes
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.epochs.transition import (
@@ -42,6 +43,7 @@ from consensus.bft.messages import (
     Consent,
     Handler,
     Handover,
+    Needs,
     Probe,
     ProbeReply,
     Proposal,
@@ -101,6 +103,8 @@ class BftCore:
 
     snapshots_at_marks = True
     """Whether snapshots are taken only at entries of kind CHECKPOINT."""
+    ridethrough_checkpoint_requests = True
+    """Announces `request_checkpoint`."""
 
     def __init__(
         self, node: NodeId, committee: Committee, keyring: Keyring, rng: random.Random, timing: Timing | None = None,
@@ -163,6 +167,16 @@ class BftCore:
         self._health = Health(ledger, trials)
         self._switch = Switch(node, committee, keys, timing)
         self._transition = Transition(ledger, keys, self.lineage, self._readiness, responder)
+        self._demand = Demand(
+            ledger=ledger,
+            pacemaker=self.pacemaker,
+            attendance=self.attendance,
+            health=self._health,
+            change=self._transition.change,
+            readiness=self._readiness,
+            responder=responder,
+            leader=self.leader,
+        )
 
         self._handlers: dict[type, Handler] = {
             Vote: self._on_vote,
@@ -180,6 +194,7 @@ class BftCore:
             Consent: self._switch.on_consent,
             Probe: self._health.on_probe,
             ProbeReply: self._health.on_reply,
+            Needs: self._demand.on_needs,
         }
         self._handlers.update(self._transition.handlers())
 
@@ -237,6 +252,7 @@ class BftCore:
             self._health.start(now)
         self._transition.news.ask(now, out)
         self.ledger.transfer.update_deadline(now)
+        self._demand.start(now, out)
         self._after(now, out)
 
     def resign(self, now: int, out: Out) -> None:
@@ -350,6 +366,10 @@ class BftCore:
         self._reads.read(token, now, out)
         self._after(now, out)
 
+    def request_checkpoint(self, index: int, now: int, out: Out) -> None:
+        self._demand.request_checkpoint(index, now)
+        self._after(now, out)
+
     def persisted(self, ticket: int, now: int, out: Out) -> None:
         if not self.ledger.journal.persisted(ticket, now):
             return
@@ -403,6 +423,9 @@ class BftCore:
             return
         if self.state.forgot and self.ledger.is_member:
             self._try_to_rejoin(now, out)
+        demand = self._demand
+        if demand.is_watchful or now >= demand.deadline:
+            demand.update(now, out)
         self._lead(now, out)
         reads, sync, pacemaker = self._reads, self.sync, self.pacemaker
         if not reads.idle:
@@ -440,6 +463,9 @@ class BftCore:
         if other < due:
             due = other
         other = self._transition.change.deadline
+        if other < due:
+            due = other
+        other = demand.deadline
         if other < due:
             due = other
         other = last_blocks.deadline
@@ -811,6 +837,7 @@ class BftCore:
 
     def _committed(self, now: int, out: Out) -> None:
         """Delete what is not needed after a commit, and reset the count of rounds given up."""
+        self._demand.committed(self.sync.is_catching_up, now, out)
         self.sync.clean_up(now)
         self.pacemaker.committed()
         self._pacing.committed(self.tree.committed.block.round, now)
@@ -850,7 +877,8 @@ class BftCore:
         if ending is not None:
             due = now
         elif nothing_to_propose and parent.block.index <= tree.committed.block.index:
-            due = self.pacemaker.entered + self._transition.change.idle_wait(self.timing.idle)
+            usual_wait = self._transition.change.idle_wait(self.timing.idle)
+            due = self.pacemaker.entered + self._demand.idle_wait(parent.block, usual_wait)
         else:
             due = self._pacing.propose_at(parent.block, now)
         if now < due:
@@ -877,7 +905,10 @@ class BftCore:
         justify = state.last_signed.high_qc if qc is state.high_qc else qc.encode()
         self._verifier.cache_qc(justify, qc)
         consents = self._switch.consents(parent.block)
-        block = chain.extend(parent.block, justify, round, self.node, batches, self.committee, self.timing, consents, ending)
+        signatures = self._demand.signatures(parent.block)
+        block = chain.extend(
+            parent.block, justify, round, self.node, batches, self.committee, self.timing, consents, ending, signatures
+        )
         self.ledger.add(block, parent, now, out)
         self._pacing.saw_block(block, parent.block, now)
         self._slowness.saw_block(block, parent.block, self.tree.committed.block, now)
@@ -906,6 +937,7 @@ class BftCore:
             health=self._health,
             switch=self._switch,
             transition=self._transition,
+            demand=self._demand,
             evidence=self.evidence,
             rejected=self.rejected,
             rejoining=self.rejoining,

@@ -185,6 +185,27 @@ class ProbeReply:
     padding: bytes = b""
 
 
+@register(39, since=11)
+@dataclass(slots=True)
+class Needs:
+    """Which blocks and checkpoints the sender needs (`demand`). `round` and `committed_index` say how far it is. `is_calm`,
+    `rests` and `due_round` are those of `demand.rest.Rest`.
+
+    `consent` and `request` are signatures, or empty. The first agrees that a block of at most `consent_height` switches the chain
+    to blocks on demand. The second asks for a checkpoint after the log entry at `request_index`."""
+
+    epoch: int
+    round: int
+    committed_index: int
+    is_calm: bool
+    rests: bool
+    due_round: int
+    consent_height: int = 0
+    consent: bytes = b""
+    request_index: int = 0
+    request: bytes = b""
+
+
 # ------------------------------------------------------------------------------------- changes of the committee
 
 

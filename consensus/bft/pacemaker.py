@@ -24,8 +24,8 @@ class Pacemaker:
     """
 
     __slots__ = (
-        "_timing", "_waits", "busy_since", "deadline", "entered", "given_up", "hasty", "resend_at", "resends", "round",
-        "view_changes",
+        "_timing", "_waits", "busy_since", "deadline", "entered", "given_up", "hasty", "idle_until", "resend_at", "resends",
+        "round", "view_changes",
     )  # fmt: skip
 
     def __init__(self, waits: Waits) -> None:
@@ -35,6 +35,8 @@ class Pacemaker:
         self.entered = 0
         self.busy_since = NEVER
         """Since when there has been something to propose or to commit in this round."""
+        self.idle_until = 0
+        """Until when the leader may wait if there is nothing of the kind."""
         self.given_up = 0
         """Rounds given up since the last commit."""
         self.view_changes = 0
@@ -63,6 +65,7 @@ class Pacemaker:
         self.round = round
         self.entered = now
         self.busy_since = now if busy else NEVER
+        self.idle_until = now + self._timing.idle
         self.deadline = now + self.duration + (0 if busy else self._timing.idle)
         self.resend_at = now + self._waits.resend
         self.resends = 0
@@ -71,7 +74,7 @@ class Pacemaker:
         """Give the current round the duration that `waits` has just changed to, unless this node has given it up."""
         self.resend_at = min(self.resend_at, now + self._waits.resend)
         if self.deadline != NEVER:
-            began = min(self.busy_since, self.entered + self._timing.idle)
+            began = min(self.busy_since, self.idle_until)
             self.deadline = max(began + self.duration, now + 1)
 
     def hurry(self, now: int) -> None:
@@ -79,6 +82,18 @@ class Pacemaker:
         self.busy_since = min(self.busy_since, now)
         if self.deadline != NEVER:
             self.deadline = min(self.deadline, now + self.duration)
+
+    def rest(self) -> None:
+        """Let the leader of this round wait for `Timing.rest`, and not only for `Timing.idle` (`demand.rest`)."""
+        self.idle_until = self.entered + self._timing.rest
+        self.deadline = self.idle_until + self.duration
+
+    def wake(self, now: int) -> None:
+        """End a rest. The leader's time begins now, and so do the growing pauses between the copies of its block."""
+        self.idle_until = min(self.idle_until, max(self.entered + self._timing.idle, now))
+        self.resends = 0
+        if self.deadline != NEVER:
+            self.deadline = min(self.deadline, self.idle_until + self.duration)
 
     def gave_up(self) -> None:
         """Note that this node has given up the round. It has no deadline then, and resends its timeout message until the round

@@ -78,6 +78,8 @@ class Statement(IntEnum):
     CONSENT = 8
     CHANGE = 9
     PRESENCE = 10
+    DEMAND_CONSENT = 11
+    CHECKPOINT_REQUEST = 12
 
 
 def _statement(committee: Committee, what: Statement, body: bytes) -> bytes:
@@ -124,3 +126,13 @@ def change_statement(committee: Committee, roster: bytes, last_index: int, last_
 def presence_statement(committee: Committee, roster: bytes) -> bytes:
     """Return what a member of the roster with digest `roster` signs to prove its key (`change`). It promises nothing."""
     return _statement(committee, Statement.PRESENCE, roster)
+
+
+def demand_consent_statement(committee: Committee, last_height: int) -> bytes:
+    """Return what a member signs to agree that a block of at most this height switches to blocks on demand (`demand`)."""
+    return _statement(committee, Statement.DEMAND_CONSENT, _U64.pack(last_height))
+
+
+def checkpoint_request_statement(committee: Committee, index: int) -> bytes:
+    """Return what a member signs to ask for a checkpoint after the log entry at `index` (`demand`). It promises nothing."""
+    return _statement(committee, Statement.CHECKPOINT_REQUEST, _U64.pack(index))

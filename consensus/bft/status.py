@@ -4,6 +4,7 @@ from collections import Counter
 from typing import Any
 
 from consensus.bft.chain import Leader
+from consensus.bft.demand.part import Demand
 from consensus.bft.epochs.transition import Transition
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.storage.ledger import Ledger
@@ -52,7 +53,7 @@ def _slow(ledger: Ledger, health: Health, slowness: Slowness, now: int) -> list[
 
 def view(
     *, ledger: Ledger, pacemaker: Pacemaker, leader: Leader, health: Health, switch: Switch, transition: Transition,
-    evidence: Evidence, rejected: Counter[str], rejoining: bool, rolled_back_from: int, now: int,
+    demand: Demand, evidence: Evidence, rejected: Counter[str], rejoining: bool, rolled_back_from: int, now: int,
 ) -> CoreView:  # fmt: skip
     """Return the result of `Core.observe`."""
     committee, tree, state = ledger.committee, ledger.tree, ledger.state
@@ -81,6 +82,8 @@ def view(
         "leaders": "names" if committed.rotation is None else "domains",
         "consent_missing": switch.missing(committed),
         "probation": committed.rotation is not None and committed.rotation.probation,
+        "on_demand": committed.on_demand is not None,
+        "resting": ledger.is_member and not demand.expects_blocks,
         "stands_aside": health.stands_aside,
         "checkpoint_index": checkpoint_index,
         "evidence": evidence.show() + ledger.transfer.evidence(),
@@ -112,7 +115,8 @@ def view(
         rolled_back_from=rolled_back_from,
         members_settled=not (ledger.has_ended or ledger.lacks_state),
         commit_height=committed.height,
-        idle_interval=ledger.timing.idle,
+        idle_interval=ledger.timing.idle if demand.expects_blocks else 0,
         response_time=health.response_time,
+        checkpoint_obstacle=demand.checkpoint_obstacle(),
         facts=facts,
     )

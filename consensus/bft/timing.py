@@ -67,6 +67,12 @@ class Timing:
     probation_from_start: int = 0
     """(*) If it is not 0, a chain whose first block has the power domains has probation from that block on, without consents. It
     has no effect on a chain that has begun already."""
+    on_demand_height: int = 0
+    """A member consents that a block of this height or a later one switches to blocks and checkpoints on demand (`demand`). 0:
+    never, as in a saved plan that does not name it. Real nodes have 1."""
+    rest: int = 20_000_000
+    """After that switch, how long a leader waits before it proposes an empty block while all is quiet (`demand.rest`). The chain
+    never rests unless this is longer than `idle`."""
     served_bytes: int = 8 << 20
     """Bytes of blocks and batches that a peer gets within the time `resend`. Further requests are ignored during that time."""
     author_bytes: int = 32 << 20

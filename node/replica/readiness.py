@@ -8,7 +8,7 @@ Some obstacles leave no trace in the log, because proposals are refused, and onl
 (`Obstacle`): a Raft leader says why it cannot commit, and a BFT member says that its disk is full.
 
 An idle Raft cluster uses no disk, so it cannot know that one hangs. Therefore whoever asks for the readiness causes a *trial*:
-the leader appends its next digest entry although nothing has been written. A BFT cluster commits empty blocks anyway.
+the leader appends its next digest entry although nothing has been written. A BFT member tries its disk by itself.
 
 The times grow with the round trips and syncs of a slow cluster. A sync counts only once something has been committed with it,
 because a disk that hangs would otherwise excuse itself for ever.

@@ -10,6 +10,7 @@ from node.io.config.plugins import PluginError
 from sim.explore import hidden_forks
 from sim.explore.client_seeds import draw_for_project_client, has_project_client
 from sim.explore.failover_seeds import has_failover, with_failover
+from sim.explore.idle_seeds import is_idle, with_demand, with_idle_cluster
 from sim.explore.machines import usual_machine
 from sim.explore.slow_seeds import draw_slow_world, is_slow_world, suits_slow_worlds
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
@@ -75,9 +76,15 @@ class Request:
         if self.has_only_slow_worlds or (self._shares_seeds and is_slow_world(seed) and suits_slow_worlds(self.options)):
             return draw_slow_world(seed, self.options)
         if not self._shares_seeds:
-            return self.uniform_plan(seed)
+            plan = self.uniform_plan(seed)
+            return with_demand(plan) if plan.protocol == "bft" and not self.modules() else plan
+
         plan = draw_for_project_client(seed, self.options) if has_project_client(seed) else self.uniform_plan(seed)
-        return with_failover(plan) if has_failover(seed) else plan
+        if has_failover(seed):
+            plan = with_failover(plan)
+        if plan.protocol != "bft":
+            return plan
+        return with_idle_cluster(plan) if is_idle(seed) and not plan.project_client else with_demand(plan)
 
     def uniform_plan(self, seed: int) -> Plan:
         """Like `plan`, but all seeds have the same kind of client, so that their plans can exchange faults and links."""

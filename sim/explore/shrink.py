@@ -343,6 +343,8 @@ def shorter(plan: Plan) -> Iterator[tuple[str, Plan]]:
         yield f"{failovers} rounds with a failover", replace(plan, failovers=failovers)
     for rounds in range(min(plan.readiness_rounds, 4)):
         yield f"{rounds} rounds that judge the readiness", replace(plan, readiness_rounds=rounds)
+    for rounds in range(min(plan.idle_rounds, 4)):
+        yield f"{rounds} rounds with an idle cluster", replace(plan, idle_rounds=rounds)
     for place, name in enumerate(plan.sick_rounds):
         yield f"no sick round {name!r}", replace(plan, sick_rounds=plan.sick_rounds[:place] + plan.sick_rounds[place + 1 :])
     if plan.operations:

@@ -25,7 +25,7 @@ from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
 from sim.virtual import subjects
 from sim.virtual.oracles import slow_progress
-from sim.virtual.phases import failover_rounds, readiness_rounds, sick_rounds
+from sim.virtual.phases import failover_rounds, idle_rounds, readiness_rounds, sick_rounds
 from sim.virtual.plan import Plan
 from sim.virtual.records.result import ANSWERS_JUDGED, CONFLICTS, CRASH, LIVENESS, OK, VIOLATION, RunResult
 
@@ -191,6 +191,8 @@ class Summary:
             reasons.append("no failover was ever judged")
         if self.notes[readiness_rounds.SKIPPED] >= MANY_ROUNDS and not self.notes[readiness_rounds.JUDGED]:
             reasons.append("the readiness for writes was never judged")
+        if self.notes[idle_rounds.SKIPPED] >= MANY_ROUNDS and not self.notes[idle_rounds.JUDGED]:
+            reasons.append("no idle cluster was ever judged")
         if self.notes[slow_progress.SLOW_WORLDS] and not self.notes[slow_progress.STRETCHES_JUDGED]:
             reasons.append("the progress of a slow world was never judged")
         if self.drawn and not any(self.effects.values()):

@@ -19,8 +19,9 @@ USUAL_LEVEL: Final = "2"
 _PACKAGES: Final = {
     "consensus": "core hashing marks patience quorum wire",
     "consensus.bft": "block certificates chain committee core messages pacemaker rules signing status voter votes",
+    "consensus.bft.demand": "disk_trials leftovers part requests rest switch",
     "consensus.bft.epochs": "change dry_run last_blocks news transition",
-    "consensus.bft.policy": "rotation trials waits",
+    "consensus.bft.policy": "on_demand rotation trials waits",
     "consensus.bft.storage": "checkpoints ledger mempool payload reads records rejoining rollback sources sync tree withheld",
     "consensus.bft.tuning": "attendance health pacing pauses slowness switch",
     "consensus.raft": (
@@ -52,8 +53,8 @@ _PACKAGES: Final = {
     "sim.virtual.hosts.disk": "memory_disk rot",
     "sim.virtual.net": "network",
     "sim.virtual.oracles": (
-        "answers bft bft_catching_up bft_chain bft_epochs bft_reader bft_reads bft_rejoining bft_rules bft_slow_members "
-        "byzantine durability erasure oracle raft raft_evidence raft_features raft_older_disks "
+        "answers bft bft_catching_up bft_chain bft_demand bft_epochs bft_reader bft_reads bft_rejoining bft_rules "
+        "bft_slow_members byzantine durability erasure oracle raft raft_evidence raft_features raft_older_disks "
         "raft_quorums raft_rules ranking slow_progress standard"
     ),
     "sim.virtual.phases": "healing",

@@ -107,6 +107,8 @@ BFT: Final[Mapping[str, Check]] = {
     "switch_height": _COUNT,
     "probation_height": _COUNT,
     "probation_from_start": Whole(0, 1),
+    "on_demand_height": _COUNT,
+    "rest": _TIME,
     "served_bytes": _ROOM,
     "author_bytes": _ROOM,
     "pause": _TIME,
@@ -256,6 +258,9 @@ class Plan:
     readiness_rounds: Annotated[int, Whole(0, 1_000)] = 0
     """Number of rounds after those in which writes stop or are slow, and the nodes must say whether they succeed (only for the
     built-in protocols and simulated clients, `sim.virtual.phases.readiness_rounds`)."""
+    idle_rounds: Annotated[int, Whole(0, 1_000)] = 0
+    """Number of rounds after those in which a member of an idle cluster fails (only for the BFT log with an `on_demand_height` in
+    `timing`, and simulated clients, `sim.virtual.phases.idle_rounds`). The clients then also pause during the first part."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)
@@ -367,6 +372,8 @@ def _check(plan: Plan, reader: Reader) -> None:
         reader.problem("failovers", f"{plan.failovers}: only with the protocols raft and bft")
     if plan.readiness_rounds and (plan.protocol not in TIMINGS or plan.project_client):
         reader.problem("readiness_rounds", "only with the protocols raft and bft, and without project_client")
+    if plan.idle_rounds and (plan.protocol != "bft" or not plan.timing.get("on_demand_height") or plan.project_client):
+        reader.problem("idle_rounds", "only with the protocol bft and a timing.on_demand_height, and without project_client")
     if plan.sick_rounds and not (raft and plan.timing.get("pulse")):
         reader.problem("sick_rounds", "only with the protocol raft, and with a timing.pulse above 0, such as 50000")
     for place, one in enumerate(plan.schedule):

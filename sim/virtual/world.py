@@ -34,6 +34,7 @@ from sim.virtual.phases.failover_rounds import run_failover_rounds
 from sim.virtual.phases.final_checks import check_run, check_stalled_run, check_state_records
 from sim.virtual.phases.forwarding_round import ForwardingRound
 from sim.virtual.phases.healing import Healing, Stuck
+from sim.virtual.phases.idle_rounds import IdleRounds, idle_during_faults
 from sim.virtual.phases.lasting_rounds import LastingRounds
 from sim.virtual.phases.lost_entries import check_evidence_is_kept, wait_for_fate_of_entries
 from sim.virtual.phases.readiness_rounds import ReadinessRounds
@@ -189,6 +190,8 @@ class World(BaseWorld):
                 result.failovers_us = run_failover_rounds(self)
             if self.plan.readiness_rounds:
                 ReadinessRounds(self).run()
+            if self.plan.idle_rounds:
+                IdleRounds(self).run()
             quorum_phase_us = self.plan.quorum
             if quorum_phase_us > 0:
                 result.recovery_us = healing.check_quorum_progress()
@@ -210,6 +213,8 @@ class World(BaseWorld):
 
     def _run_faults(self) -> None:
         if [fault.kind for fault in self.plan.schedule] != [AIMED]:
+            if self.plan.idle_rounds:
+                idle_during_faults(self)
             self.timeline.run(self.plan.duration)
             return
         # Nobody can tell in advance how long the attacks take, so the plan's duration is only a limit.

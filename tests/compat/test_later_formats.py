@@ -15,7 +15,7 @@ from release_samples import RELEASES, make_usable, unpack
 from script_inside import ROOT, run_inside
 
 from consensus import wire
-from consensus.bft.block import ENDING_VERSION
+from consensus.bft.block import ON_DEMAND_VERSION
 from consensus.bft.storage import records as bft_records
 from consensus.core import EntryKind, encode_entry
 from consensus.raft import records as raft_records
@@ -270,7 +270,7 @@ def test_the_reference_page_has_the_present_versions():
         "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": layout.VERSION,
         "backup": surveying.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
-        "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": ENDING_VERSION,
+        "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": ON_DEMAND_VERSION,
         "an operator's `member.toml`, and the committee's file": operators.FORMAT,
         "a file in the folder `committees`": committees.VERSION,
         "folder of `drill explore`": explored_runs.FORMAT, "call, result and snapshot of a `StateMachine`": method_values.VERSION,

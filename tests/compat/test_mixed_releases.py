@@ -189,3 +189,31 @@ def test_no_node_is_taken_for_an_older_disk_during_an_upgrade_from_0_8_0_with_bl
             cluster.wait_caught_up()
 
         assert [name for name in cluster.names if "rolled_back" in cluster.log(name)] == []
+
+
+def facts(cluster, name):
+    return cluster.status().nodes[name].status.fields["facts"]
+
+
+@pytest.mark.slow
+def test_a_bft_chain_works_on_demand_only_when_no_member_of_0_8_0_is_left(tmp_path, released):
+    with Mixed(tmp_path, released, nodes=4, protocol="bft") as cluster, cluster.feed() as feed:
+        *first, last = cluster.names
+        for name in first:
+            cluster.upgrade(name)
+        feed.observe(7, 7)
+        feed.forget_users([7])
+
+        # Without the old member's objection, the chain would have switched and come to rest within these blocks.
+        height = facts(cluster, last)["committed_height"]
+        wait_until(lambda: facts(cluster, last)["committed_height"] > height + 20, "the old member commits empty blocks")
+        assert facts(cluster, last)["rejected"] == {}
+        assert not any(facts(cluster, name)["on_demand"] for name in first)
+
+        cluster.upgrade(last)
+        wait_until(lambda: all(facts(cluster, name)["checkpoint_index"] for name in cluster.names), "a requested checkpoint")
+
+        cluster.stop(last)
+        cluster.install(last, released)
+        with pytest.raises(Exception, match="Use the later release that wrote it"):
+            cluster.start(last, wait=60)

@@ -1,6 +1,7 @@
 """Holds the lists of ordering rule 1 in `consensus.core`: which messages wait for the disk, and which are sent at once."""
 
 import re
+from dataclasses import replace
 
 import pytest
 from built_in_messages import messages_of
@@ -45,7 +46,8 @@ def test_a_core_sends_each_message_as_the_rule_says(protocol, nodes, monkeypatch
     monkeypatch.setattr(Replica, "_carry_out", note_messages)
 
     if protocol == "BFT":
-        observed(draw(0, Options(protocol="bft", nodes=nodes, members=True))).run()
+        plan = draw(0, Options(protocol="bft", nodes=nodes, members=True))
+        observed(replace(plan, timing={**plan.timing, "on_demand_height": 1})).run()
     for seed in range(MOST_SEEDS):
         observed(draw(seed, Options(protocol=protocol.lower(), nodes=nodes))).run()
         if waited | went >= should_wait | should_go:

@@ -46,8 +46,9 @@ class LoadedCores:
         core, out = self.cores[name], self._outs[name]
         getattr(core, method)(*values, self.now, out)
         wrote = bool(out.records)
-        for receiver, message in out.now + out.wait:
-            self._after(self._delay, partial(self._call, receiver, "receive", name, message))
+        for messages, delay in ((out.now, self._delay), (out.wait, self._delay + self._until_durable(name, wrote))):
+            for receiver, message in messages:
+                self._after(delay, partial(self._call, receiver, "receive", name, message))
         for entry in out.committed:
             if (write := self._open.pop((name, entry[17:]), None)) is not None:
                 self.latencies.append(self.now - write[0])
@@ -55,6 +56,9 @@ class LoadedCores:
         out.clear()
         if wrote:
             self._call(name, "persisted", out.ticket)
+
+    def _until_durable(self, name: str, wrote: bool) -> int:
+        return 0
 
     def _write(self, name: str, size: int, then: Callable[[], None] = lambda: None) -> None:
         payload = (b"%d" % next(self._numbers)).ljust(size)
@@ -85,12 +89,18 @@ class LoadedCores:
         """Returns the blocks and the writes that were committed in this time, and the median latency of the writes."""
         end, tree = self.now + duration, self.cores[self.names[0]].tree
         height, self.latencies = tree.committed.block.height, []
+        self._run_until(end)
+        return tree.committed.block.height - height, len(self.latencies), median(self.latencies)
+
+    def _next_timer(self) -> tuple[int, str]:
+        return min((core.deadline, name) for name, core in self.cores.items())
+
+    def _run_until(self, end: int) -> None:
         while self.now < end:
-            due, name = min((core.deadline, name) for name, core in self.cores.items())
+            due, name = self._next_timer()
             if self._events and self._events[0][0] <= due:
                 self.now, _, action = heapq.heappop(self._events)
                 action()
             else:
                 self.now = max(self.now, due)
                 self._call(name, "timeout")
-        return tree.committed.block.height - height, len(self.latencies), median(self.latencies)

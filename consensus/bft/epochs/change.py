@@ -103,6 +103,11 @@ class Change:
         """Note that this member has forgotten its consents, which it signed at this height at the latest."""
         self.consents_end = height + MAX_CONSENT_BLOCKS
 
+    @property
+    def needs_blocks(self) -> bool:
+        """Whether a change is being prepared or given up."""
+        return self._request is not None or self._ledger.tree.committed.block.height < self._hurries_until
+
     def idle_wait(self, configured: int) -> int:
         """Return how long a leader with nothing to propose waits."""
         return min(configured, IDLE_US) if self._ledger.tree.committed.block.height < self._hurries_until else configured

@@ -28,6 +28,7 @@ from consensus.bft.messages import (
     CheckpointVote,
     Handler,
     Handover,
+    Needs,
     NewsRequest,
     Presence,
     ReadReply,
@@ -45,7 +46,7 @@ from consensus.bft.timing import Timing
 from consensus.core import NEVER, NodeId, Out, Record, Refusal, RefusalCode
 from consensus.marks import sometimes
 
-NAME_THEIR_EPOCH: Final = frozenset((Vote, Timeout, Certificates, CheckpointVote, RollCall, NewsRequest))
+NAME_THEIR_EPOCH: Final = frozenset((Vote, Timeout, Certificates, CheckpointVote, RollCall, NewsRequest, Needs))
 """The messages by which a node notices that their sender is in another epoch."""
 FROM_ANY_NODE: Final = frozenset((BatchRequest, BlockRequest, ReadRequest, NewsRequest, Presence, Handover))
 """The messages that are accepted from nodes outside the committee."""

@@ -68,12 +68,12 @@ def count_failures(before: Rotation, skipped: Sequence[int], author: int, clean_
     failures = list(before.failures)
     for member in skipped:
         failures[member] = min(failures[member] + 1, MAX_FAILURES)
-    if not before.probation or clean_blocks > _exile_blocks(before, failures[author]) + PROBATION * before.exile:
+    if not before.probation or clean_blocks > exile_blocks(before, failures[author]) + PROBATION * before.exile:
         failures[author] = 0
     return tuple(failures)
 
 
-def _exile_blocks(rotation: Rotation, failures: int) -> int:
+def exile_blocks(rotation: Rotation, failures: int) -> int:
     """Return for how many blocks a member with so many skipped turns is passed over."""
     if not failures:
         return 0
@@ -89,7 +89,7 @@ def schedule(rotation: Rotation, standing: Sequence[tuple[int, int]], height: in
     for member, (last_active, last_skipped) in enumerate(standing):
         failures = rotation.failures[member]
         if failures:
-            exile_ends = last_skipped + _exile_blocks(rotation, failures)
+            exile_ends = last_skipped + exile_blocks(rotation, failures)
             if height <= exile_ends or last_active <= last_skipped:
                 continue
         if domains[member] in dark:

@@ -262,6 +262,22 @@ class Payloads:
                 self._unqueue(digest, stored, None)
                 self._fetched[digest] = None
 
+    def unqueue_others(self, arrived_before: int) -> None:
+        """Let the batches that only other members have sent count as fetched, if they have waited since before that time."""
+        old: dict[bytes, _StoredBatch] = {}
+        for queue in self._queues.values():
+            for digest in queue:
+                stored = self._stored[digest]
+                if stored.arrived >= arrived_before:
+                    break
+                if digest not in self._queues[self._node]:
+                    old[digest] = stored
+
+        for digest, stored in old.items():
+            sometimes("a batch leaves its queue: this node does not lead, and no leader seems to have it")
+            self._unqueue(digest, stored, None)
+            self._fetched[digest] = None
+
     def overdue_own(self, now: int, after: int, arrived: Collection[bytes] = ()) -> list[tuple[NodeId, int, bytes]]:
         """Return (author, kind, payload) of this node's batches that have waited too long to be ordered, and count them as
         resent. Each call returns about RESEND_BYTES, the oldest batches first. `after`: how long a batch may wait before the

@@ -10,7 +10,7 @@ import msgpack
 
 from consensus import wire
 from consensus.bft import rules
-from consensus.bft.block import Block, BlockError, decode_stored_block, genesis_qc
+from consensus.bft.block import Block, BlockError, batch_digest, decode_stored_block, genesis_qc
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate, decode_qc, decode_tc
 from consensus.bft.committee import Committee
 from consensus.bft.messages import CheckpointVote, Timeout, Vote
@@ -221,6 +221,11 @@ class JournalWriter:
         if hint:
             self.record(out, now, *hint)
 
+    def repeat_commit(self, out: Out, now: int) -> None:
+        """Write a COMMIT record in any case, to try the disk."""
+        self._recorded_commit = b""
+        self.record(out, now)
+
     def _commit_hint(self) -> list[Record]:
         """Return a COMMIT record of the last committed block, or nothing if it is recorded already."""
         digest = self._tree.committed.block.digest
@@ -353,12 +358,31 @@ class JournalContents:
             # may still contain any of them (see `Payloads.clear_queues`).
             self.fetched += self.batches
             self.batches = []
+        else:
+            self._unqueue_batches_up_to(base)
         kept: dict[bytes, Block] = {}
         for digest, block in self.blocks.items():
             parent = block.parent.block
             if parent == base.digest or parent in kept:
                 kept[digest] = block
         self.base, self.blocks = base, kept
+
+    def _unqueue_batches_up_to(self, base: Block) -> None:
+        """Keep the batches of `base` and its ancestors from being proposed again, once these blocks are gone."""
+        ordered: set[bytes] = set()
+        block = self.blocks.get(base.digest)
+        while block is not None:
+            ordered.update(block.payload)
+            block = self.blocks.get(block.parent.block)
+        if not ordered:
+            return
+
+        batches, self.batches = self.batches, []
+        for stored in batches:
+            if batch_digest(stored[1], stored[2]) in ordered:
+                self.fetched.append(stored)
+            else:
+                self.batches.append(stored)
 
 
 def _message[T](data: bytes, cls: type[T]) -> T:

@@ -18,6 +18,7 @@ from consensus.bft.block import MAX_BATCHES, Block, decode_block
 from consensus.bft.certificates import CertificateVerifier, QuorumCertificate, TimeoutCertificate
 from consensus.bft.chain import Leader
 from consensus.bft.messages import Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadReply, ReadRequest, Rejected
+from consensus.bft.policy import on_demand
 from consensus.bft.storage import records
 from consensus.bft.storage.ledger import Ledger
 from consensus.bft.storage.sources import Sources
@@ -191,6 +192,9 @@ class Synchronizer:
             return None
         if block.successor is not None and not chain.may_end_epoch(block, self._committee, self._ledger.keyring):
             self._rejected["a block that ends the epoch without the consent of a quorum"] += 1
+            return None
+        if not on_demand.is_signed(block, parent.block, self._committee, self._ledger.keyring):
+            self._rejected["a block without the consents or the requests that it needs"] += 1
             return None
         return parent
 

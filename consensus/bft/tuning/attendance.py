@@ -92,6 +92,10 @@ class Attendance:
         self._round = round
         self._stuck_at = deadline + self._grace_us
 
+    def move_deadline(self, deadline: int) -> None:
+        """Note that this node will give up the current round at another time than `enter` has said."""
+        self._stuck_at = deadline + self._grace_us
+
     def saw_vote(self, member: NodeId, vote: Vote) -> None:
         """Note a vote that came from the member itself."""
         before = self._votes.get(member)

@@ -118,6 +118,8 @@ class Health:
         """How long the disks of the quickest quorum take for a write; 0 if no quorum answers."""
         self.response_time = 0
         """How long the quickest quorum takes to respond, or to receive a long batch; 0 if no quorum answers."""
+        self.idle_write_time = 0
+        """What this node reports about its disk if that has written nothing lately (`demand.disk_trials`)."""
         self.deadline = NEVER
         """When to call `tick`."""
 
@@ -144,7 +146,7 @@ class Health:
 
     def _write_time(self, now: int) -> int:
         # In an idle cluster, one slow write must not be reported again and again.
-        return self._journal.latest_write_time(since=now - self._waits.stretched(2 * self._interval))
+        return self._journal.latest_write_time(since=now - self._waits.stretched(2 * self._interval)) or self.idle_write_time
 
     def on_reply(self, sender: NodeId, message: ProbeReply, now: int, out: Out) -> None:
         """Note a response time. Of probes that were under way together, only one counts, so that one stall is one outlier."""

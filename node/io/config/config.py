@@ -184,7 +184,7 @@ class Timing:
     round_ms: Annotated[int, Whole(10, 600_000)] = 300
     """How long the leader of a BFT round may take while commands wait to be ordered."""
     idle_ms: Annotated[int, Whole(1, 600_000)] = 150
-    """How long a BFT leader without commands waits before it proposes an empty block."""
+    """How long a BFT leader without commands waits before it proposes an empty block, unless the chain rests."""
     longest_ms: Annotated[int, Whole(0, 3_600_000)] = 20_000
     """Time-outs grow while the whole cluster is slow, but not beyond this. 0: they keep their configured values."""
 

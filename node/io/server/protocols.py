@@ -60,6 +60,7 @@ def bft_times(timing: Timing) -> dict[str, int]:
         "resend": max(round_ms * 2000 // 3, 20_000),
         "linger": round_ms * 1000 // 15,
         "deferred_bytes": 4096,
+        "on_demand_height": 1,
         "stall": max(3 * round_ms * 1000, 500_000),
         # Rare empty blocks ask for little traffic. Frequent ones must not make the rule for slow members hasty.
         "probe": max(timing.idle_ms, Timing().idle_ms) * 1000,

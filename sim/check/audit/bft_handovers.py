@@ -14,6 +14,8 @@ HANDOVER_RECORD: Final = 10
 FIRST_EPOCH: Final = 1
 _ENDING_VERSION: Final = 4
 """A block of this version has a roster and consents, and after them the fields of an ordinary block."""
+_ON_DEMAND_VERSION: Final = 5
+"""A block of this version also has two fields of its own before those of an ordinary block."""
 
 
 class Round(NamedTuple):
@@ -47,7 +49,7 @@ class Handover:
 def block_fields(data: bytes) -> list[Any]:
     """Return the fields that every block has, its version first. Raises ValueError, TypeError or IndexError."""
     fields: list[Any] = msgpack.unpackb(data, raw=False)
-    return fields[3:] if fields[0] == _ENDING_VERSION else fields
+    return fields[3:] if fields[0] in (_ENDING_VERSION, _ON_DEMAND_VERSION) else fields
 
 
 def read_handover(data: bytes) -> Handover:

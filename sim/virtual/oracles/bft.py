@@ -18,6 +18,7 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_catching_up import CatchingUp
 from sim.virtual.oracles.bft_chain import Chain
+from sim.virtual.oracles.bft_demand import OnDemand
 from sim.virtual.oracles.bft_reader import CHECKPOINT, Reader, reader_of
 from sim.virtual.oracles.bft_reads import ReadQuorums
 from sim.virtual.oracles.bft_rejoining import Rejoins
@@ -135,6 +136,7 @@ BFT_ORACLES: Final[tuple[type[Oracle], ...]] = (
     OneMessagePerRound,
     DurableMessages,
     VoteRules,
+    OnDemand,
     TrueAges,
     ReadQuorums,
     Chain,

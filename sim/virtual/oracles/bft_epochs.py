@@ -30,6 +30,7 @@ from sim.faults.byzantine.epochs import epoch_of
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_chain import Chain
+from sim.virtual.oracles.bft_demand import OnDemand
 from sim.virtual.oracles.bft_reader import CHANGE, HANDOVER_RECORD, PRESENCE, Bad, Reader, SeenBlock, reader_of, u64
 from sim.virtual.oracles.bft_rejoining import Rejoins
 from sim.virtual.oracles.bft_rules import DurableMessages, OneMessagePerRound, VoteRules
@@ -199,7 +200,7 @@ class ClientsFollow(Oracle):
             self._epochs[endpoint.name] = roster.epoch
 
 
-PER_EPOCH: Final = (OneMessagePerRound, DurableMessages, VoteRules, Chain, Rejoins)
+PER_EPOCH: Final = (OneMessagePerRound, DurableMessages, VoteRules, OnDemand, Chain, Rejoins)
 """The oracles that know rounds or heights, which begin again in each epoch."""
 
 
@@ -235,7 +236,9 @@ class Epochs(Oracle):
         chain = Chain(world, reader)
         self._rejoins = Rejoins(world, reader, chain, self._rejoins)
         rules = [OneMessagePerRound(world, reader), DurableMessages(world, reader), VoteRules(world, reader)]
-        oracles = self._oracles[epoch] = Observers([Endings(world, reader), *rules, chain, self._rejoins])
+        oracles = self._oracles[epoch] = Observers(
+            [Endings(world, reader), *rules, OnDemand(world, reader), chain, self._rejoins]
+        )
         for name in self._journal_epochs:
             _call(oracles.formatted, world.hosts[name])
 

@@ -26,6 +26,8 @@ CHECKPOINT: Final = 4
 CONSENT: Final = 8
 CHANGE: Final = 9
 PRESENCE: Final = 10
+DEMAND_CONSENT: Final = 11
+CHECKPOINT_REQUEST: Final = 12
 """The types of signed statements."""
 
 BATCH_RECORD: Final = 1
@@ -38,6 +40,8 @@ HANDOVER_RECORD: Final = 10
 """The kind of the record with which the next epoch begins."""
 _ENDING_VERSION: Final = 4
 """A block of this version has a roster and consents, and then the fields of an ordinary one."""
+_ON_DEMAND_VERSION: Final = 5
+"""A block of this version has the index of a checkpoint and signatures, and then the fields of an ordinary one."""
 
 COMMANDS: Final = 3
 OPENING: Final = 4
@@ -69,8 +73,13 @@ class SeenBlock:
     """The encoded roster of the next committee, if this block ends the epoch."""
     consents: list[Any]
     """For that roster: (member, last index, last height, signature)."""
+    is_on_demand: bool
+    signatures: list[Any]
+    """The consents to blocks on demand, or the requests for a checkpoint: (member, height or index, signature)."""
     ordinary: bytes
-    """The encoded block without these three fields."""
+    """The encoded block without these five fields."""
+    mark: int
+    """Not 0 if the last log entry of the block tells all members to compare their states: the kind of that entry."""
 
 
 def statement(what: int, body: bytes, epoch: int = EPOCH) -> bytes:
@@ -104,6 +113,7 @@ class Reader:
         n, r = len(members), max_byzantine(len(members)) if lie is None else lie
         # Two quorums share at least 2q - n members. That must be more than can be Byzantine.
         self.quorum = next(q for q in range(1, n + 1) if 2 * q - n > r)
+        self.lie = r
         self._notary = notary(tuple(nodes or members), clients)
         self._blocks: dict[bytes, SeenBlock] = {}
         self._qcs: dict[bytes, tuple[int, bytes]] = {}
@@ -148,14 +158,19 @@ class Reader:
                 if is_ending:
                     successor, consents, value = value[1], value[2], value[3:]
                     ordinary = msgpack.packb(value)
+                is_on_demand, signatures = value[0] == _ON_DEMAND_VERSION, []
+                if is_on_demand:
+                    signatures, value = value[2], value[3:]
+                    ordinary = msgpack.packb(value)
                 _, epoch, round, height, author, justify, payload, index = value[:8]
+                mark = int(value[9])
                 parent_round, parent, _ = msgpack.unpackb(justify, raw=False)
             except Exception as error:
                 raise Bad(f"not a block: {error}") from None
             digest = sha256(_TAG + b"/block" + data).digest()
             known = self._blocks[data] = SeenBlock(
                 digest, epoch, round, height, author, justify, tuple(payload), index, parent, parent_round,
-                is_ending, successor, consents, ordinary,
+                is_ending, successor, consents, is_on_demand, signatures, ordinary, mark,
             )  # fmt: skip
         return known
 

@@ -237,11 +237,6 @@ class DurableMessages(JournalOracle):
             )
 
 
-_MARK: Final = 9
-"""Position of a field in an encoded block. It is not 0 if the last log entry of the block tells all members to compare their
-states."""
-
-
 class VoteRules(Oracle):
     """An honest member votes only for a block that extends its parent correctly and was proposed by the leader of its round.
     Normally the parent was certified (got the votes of a quorum) in the previous round. If the parent is older, the proposal must
@@ -258,8 +253,8 @@ class VoteRules(Oracle):
         super().__init__(world)
         self._reader = reader or reader_of(world)
         self._blocks: dict[bytes, SeenBlock] = {}
-        self._fields: dict[bytes, tuple[int, Header]] = {}
-        """Digest of a block -> (mark, the fields that determine leaders)."""
+        self._fields: dict[bytes, Header] = {}
+        """Digest of a block -> the fields that determine leaders."""
         tolerated = world.plan.committee
         self._stop = tolerated[0] if tolerated else len(world.names) - self._reader.quorum
         if world.lineage is not None:
@@ -298,8 +293,7 @@ class VoteRules(Oracle):
         try:
             block = self._reader.block(message.block)
             if block.digest not in self._blocks:
-                value = msgpack.unpackb(block.ordinary, raw=False)
-                self._fields[block.digest] = value[_MARK], replace(read_header(block.ordinary), digest=block.digest)
+                self._fields[block.digest] = replace(read_header(block.ordinary), digest=block.digest)
                 self._blocks[block.digest] = block
             if message.tc and block.digest not in self._excused and self._reader.tc(message.tc) == block.round - 1:
                 _, rows, _ = msgpack.unpackb(message.tc, raw=False)
@@ -327,14 +321,14 @@ class VoteRules(Oracle):
             self._check_first(what, name, block)
 
     def _check_first(self, what: str, name: str, block: SeenBlock) -> None:
-        header = self._fields[block.digest][1]
+        header = self._fields[block.digest]
         has_probation = block.epoch > EPOCH or bool(self.world.plan.timing.get("probation_from_start"))
         if header.domains and header.probation != has_probation:
             self.violated(f"{what} for a first block that disagrees with the cluster's setting of probation", name, block.author)
 
     def _check_child(self, what: str, name: str, block: SeenBlock, parent: SeenBlock) -> None:
-        mark, header = self._fields[block.digest]
-        index = parent.index + len(block.payload) + (1 if mark else 0)
+        header = self._fields[block.digest]
+        index = parent.index + len(block.payload) + (1 if block.mark else 0)
         if (block.height, block.index) != (parent.height + 1, index):
             self.violated(
                 f"{what} for a block of height {block.height} that ends at entry {block.index}; after its parent, these must be "
@@ -343,7 +337,7 @@ class VoteRules(Oracle):
             )
         if block.digest in self._in_turn:
             return
-        problem = why_wrong(header, self._fields[parent.digest][1], self._reader.members, self._stop)
+        problem = why_wrong(header, self._fields[parent.digest], self._reader.members, self._stop)
         if problem:
             self.violated(f"{what} for {problem}", name, block.author)
         if header.consents:

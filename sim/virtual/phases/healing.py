@@ -9,6 +9,7 @@ from typing import Final
 
 from consensus.bft.roster import Roster
 from consensus.bft.storage.mempool import IGNORED_US
+from consensus.bft.timing import Timing as BftTiming
 from consensus.core import CoreView
 from consensus.raft import RaftCore
 from consensus.raft import Timing as RaftTiming
@@ -421,7 +422,9 @@ class Healing:
         if world.protocol.takes_part is not None:
             running = [core for name in world.members if (core := world.core(name)) is not None]
             since = max((core.observe().term for core in running), default=0)
-            if not self.wait(lambda: not self._silent(since)):
+            # In a chain that rests, the next vote is due only after that time.
+            rest_us = BftTiming(**world.plan.timing).rest if world.plan.timing.get("on_demand_height") else 0
+            if not self.wait(lambda: not self._silent(since), world.plan.patience + rest_us):
                 silent = ", ".join(self._silent(since))
                 raise self._stuck(f"{silent}: up to date and connected, but took no part in the protocol for {self._limit}")
         return True

@@ -20,6 +20,7 @@ from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft_quorums import can_commit, voters_of
 from sim.virtual.oracles.slow_progress import SHRINKING_US
 from sim.virtual.phases.healing import Healing
+from sim.virtual.phases.idle_rounds import await_rest
 
 NAME: Final = "readiness"
 JUDGED: Final = "readiness rounds judged"
@@ -95,6 +96,8 @@ class ReadinessRounds:
         if is_idle:
             world.clients[0].active = False
             self._wait(IDLE_US)
+            if world.plan.timing.get("on_demand_height"):
+                await_rest(world)
 
         victims = self._draw_victims()
         # A disk is full only when the node has used up the space that it has reserved, and nothing says when that will be.

@@ -16,6 +16,7 @@ from consensus.bft.block import (
     Block,
     BlockError,
     Ending,
+    OnDemand,
     Rotation,
     batch_digest,
     block_digest,
@@ -63,6 +64,7 @@ def test_a_block_survives_its_encoding() -> None:
         ("schedule", (1, 0, 2, 3)),
         ("rotation", Rotation((0, 1, 2, 3), 64, (0, 0, 0, 0))),
         ("ending", Ending()),
+        ("on_demand", OnDemand(0)),
     ],
 )
 def test_the_digest_of_a_block_covers_every_field(name: str, value: Any) -> None:
@@ -108,7 +110,8 @@ def changed(place: int, value: Any) -> bytes:
 @pytest.mark.parametrize(
     ("place", "value", "text"),
     [
-        (0, 5, "version 5; this program reads versions 1 to 4"),
+        (0, 6, "version 6; this program reads versions 1 to 5"),
+        (0, 5, "malformed block"),
         (0, 2, "malformed block"),
         (0, True, "not the canonical encoding"),
         (1, True, "a number"),

@@ -25,6 +25,7 @@ from consensus.bft.messages import (
     CheckpointVote,
     Consent,
     Handover,
+    Needs,
     NewsRequest,
     Presence,
     Probe,
@@ -40,7 +41,7 @@ from consensus.core import NEVER
 
 KINDS = [
     Proposal, Vote, Timeout, Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadRequest, ReadReply, CheckpointVote,
-    Consent, Probe, ProbeReply, RollCall, Presence, ChangeConsent, NewsRequest, Handover,
+    Consent, Probe, ProbeReply, RollCall, Presence, ChangeConsent, NewsRequest, Handover, Needs,
 ]  # fmt: skip
 
 WANTED = roster_of(2, "n1 n2 n3 n9")
@@ -80,6 +81,7 @@ def real() -> list[Any]:
         ProbeReply(1, 500),
         RollCall(1, WANTED.digest()),
         NewsRequest(1, 0),
+        Needs(1, 2, 0, True, True, 0),
         Presence(WANTED.digest(), 0, bytes(64), b""),
         ChangeConsent(1, WANTED.digest(), 9, 9, bytes(64)),
         Handover(1, handover_of("solo", roster_of(1, " ".join(FOUR)), WANTED)),
@@ -102,6 +104,8 @@ def field(hint: Any) -> st.SearchStrategy[Any]:
         part = st.sampled_from(PARTS[bytes])
         flipped = st.tuples(part, st.integers(0, 4000)).map(lambda pair: _flip(*pair))
         return part | flipped | JUNK
+    if hint is bool:
+        return st.booleans()
     if hint is str:
         return st.sampled_from([*FOUR, "", "n9"])
     return st.lists(field(bytes), max_size=4)
@@ -127,7 +131,8 @@ def message() -> st.SearchStrategy[Any]:
 @settings(max_examples=100, derandomize=True, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from([*FOUR, "n9"]), message()), max_size=16), st.sampled_from([*FOUR, "n9"]))
 def test_no_messages_make_a_core_raise_an_exception_or_vote_twice(heard: list[tuple[str, Any]], node: str) -> None:
-    solo = Solo(node, (*FOUR, "n9"), committee=Committee.usual("solo", 1, FOUR), lineage=lineage_of("solo", " ".join(FOUR)))
+    timing, lineage = dataclasses.replace(NO_MARKS, on_demand_height=1), lineage_of("solo", " ".join(FOUR))
+    solo = Solo(node, (*FOUR, "n9"), timing, committee=Committee.usual("solo", 1, FOUR), lineage=lineage)
     if node in FOUR:
         solo.core.change_committee(WANTED, NEVER, solo.clock, solo.out)
     for sender, what in heard:
