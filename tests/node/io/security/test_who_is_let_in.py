@@ -4,8 +4,8 @@ import http.client
 import json
 import re
 import ssl
-from collections.abc import Iterator
-from contextlib import closing
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
@@ -23,6 +23,8 @@ from node import protocol
 from node.io.client.types import NotDone
 from node.io.config.config import Address, TlsFiles
 from node.io.http.api import App, serve_http
+from node.io.http.listen import HttpServer
+from node.io.http.wire import Response
 from node.io.net.frames import FrameStream
 from node.io.security import certificates
 from node.io.security.rights import Permissions
@@ -135,8 +137,6 @@ class StoppingNode(FakeNode):
     def __init__(self, machine: str = "ranking", consensus: str = "raft") -> None:
         super().__init__()
         self.machine, self.protocol = machine, consensus
-        self.shortcuts = 0
-        """The attempts to rank that bypass the routes."""
 
     async def query(self, *arguments: Any) -> protocol.QueryRefused:
         return protocol.QueryRefused(1, protocol.Code.STOPPING, "shutting down", None)
@@ -145,7 +145,7 @@ class StoppingNode(FakeNode):
         raise NotDone("shutting down")
 
     def read_now(self, read: Any) -> None:
-        self.shortcuts += 1
+        return None
 
 
 def routes_of(node: FakeNode) -> list[str]:
@@ -210,22 +210,27 @@ async def test_who_is_let_in_over_http(tmp_path: Path, machine: str, consensus: 
 
 
 @needs_root
-@pytest.mark.parametrize("who", ["stranger", "monitoring"])
-async def test_the_shortcuts_for_rankings_are_closed_to_those_who_may_not_rank(tmp_path: Path, who: str) -> None:
-    node, body = StoppingNode(), json.dumps(ask_for(1)).encode()
-    certificates.create_authority(tmp_path / "ca", node.cluster)
-    own = certificates.issue_node(tmp_path / "ca", tmp_path / "n1", node.cluster, "n1")
-    issue_all(tmp_path / "ca", tmp_path, node.cluster)
-    tls = None if who == "stranger" else TlsFiles(tmp_path / "ca" / "ca.pem", own.certificate, own.key)
-    ask = partial(ask_as, STRANGER) if who == "stranger" else partial(ask_with, tmp_path, who)
+@pytest.mark.parametrize("who", ["stranger", "owner", "monitoring", "application"])
+async def test_the_shortcut_of_an_overloaded_node_is_only_for_those_who_may_rank(tmp_path: Path, who: str) -> None:
+    app = App(StoppingNode())
+    certificates.create_authority(tmp_path / "ca", app.state.cluster)
+    own = certificates.issue_node(tmp_path / "ca", tmp_path / "n1", app.state.cluster, "n1")
+    issue_all(tmp_path / "ca", tmp_path, app.state.cluster)
+    ask = partial(ask_as, ACCOUNTS[who]) if who in ACCOUNTS else partial(ask_with, tmp_path, who)
+    server = HttpServer(
+        state=app.state,
+        answer=app.answer,
+        overload_response=lambda *_: Response(b"popular items").render(keep_alive=True),
+        address=Address("127.0.0.1", 0),
+        tls=None if who in ACCOUNTS else TlsFiles(tmp_path / "ca" / "ca.pem", own.certificate, own.key),
+    )
 
     async with trio.open_nursery() as nursery:
-        address = await nursery.start(partial(serve_http, node, Address("127.0.0.1", 0), tls, limits=QUICK))
-        status, _ = await in_thread(partial(ask, address.port, "POST", "/v2/models/feed/infer", body))
+        address = await nursery.start(server.run)
+        status, _ = await in_thread(partial(ask, address.port, "POST", "/v2/models/feed/infer", b""))
         nursery.cancel_scope.cancel()
 
-    assert status == 403
-    assert node.shortcuts == 0
+    assert status == (200 if who in APPLICATIONS else 403)
 
 
 @needs_root
@@ -297,12 +302,16 @@ class Talk:
         return replies
 
 
-async def greet(cluster: RealCluster, node: str, name: str) -> Talk:
-    talk = Talk(await cluster.connect(node, cluster.folder / name))
-    await talk.until(protocol.Leader, protocol.Hello(wire.VERSION, cluster.cluster, "client"))
-    while talk.leader is None:
-        await talk.until(protocol.Leader)
-    return talk
+@asynccontextmanager
+async def greeted(cluster: RealCluster, node: str, name: str) -> AsyncIterator[Talk]:
+    """Connect with the certificate `name`, and wait until the node knows a leader."""
+    with trio.fail_after(60):
+        async with aclosing(await cluster.connect(node, cluster.folder / name)) as frames:
+            talk = Talk(frames)
+            await talk.until(protocol.Leader, protocol.Hello(wire.VERSION, cluster.cluster, "client"))
+            while talk.leader is None:
+                await talk.until(protocol.Leader)
+            yield talk
 
 
 def is_forbidden(reply: Any) -> bool:
@@ -315,13 +324,11 @@ async def test_a_real_node_refuses_what_the_table_says(cluster: RealCluster, nam
     # No reply would show whether `Introduce` was let in.
     rows = [row for row in binary_rows() if type(row[0]) not in (protocol.Introduce, protocol.StatusRequest)]
 
-    with trio.fail_after(60):
-        talk = await greet(cluster, "n1", name)
+    async with greeted(cluster, "n1", name) as talk:
         for request, admitted in rows:
             replies = await talk.until(protocol.Status, request, protocol.StatusRequest(1))
 
             assert any(map(is_forbidden, replies)) == (name not in admitted), request
-        await talk.frames.aclose()
 
 
 @pytest.mark.process
@@ -329,14 +336,13 @@ async def test_a_real_node_refuses_what_the_table_says(cluster: RealCluster, nam
 async def test_a_tunnel_through_a_follower_gives_no_further_rights(cluster: RealCluster, name: str) -> None:
     rows = [row for row in binary_rows() if type(row[0]) in (protocol.OpenSession, protocol.Submit)]
 
-    with trio.fail_after(60):
-        first = await greet(cluster, "n1", name)
-        await first.frames.aclose()
-        talk = await greet(cluster, "n2" if first.leader == "n1" else "n1", name)
+    async with greeted(cluster, "n1", name) as first:
+        follower = "n2" if first.leader == "n1" else "n1"
+
+    async with greeted(cluster, follower, name) as talk:
         for number, (request, admitted) in enumerate(rows):
             replies = await talk.until(protocol.FromLeader, protocol.ToLeader(str(talk.leader), 1, number, wire.encode(request)))
             (reply,) = [wire.decode(one.body) for one in replies if type(one) is protocol.FromLeader]
 
             assert type(reply) is not protocol.Goodbye
             assert is_forbidden(reply) == (name not in admitted), request
-        await talk.frames.aclose()
