@@ -37,6 +37,7 @@ failures = [{ part = "UPS B", at_min = 0, lasts_min = 1 }]
 ON_A_CLUSTER: Final = (
     "cluster init out --nodes 3",
     "cluster up out",
+    "cluster certificates issue shop application --folder out",
     "model import ../clicks.csv --folder out",
     "model export new --folder out",
     "model export . --format csv,parquet --folder out",
