@@ -422,11 +422,12 @@ class Healing:
         if world.protocol.takes_part is not None:
             running = [core for name in world.members if (core := world.core(name)) is not None]
             since = max((core.observe().term for core in running), default=0)
-            # In a chain that rests, the next vote is due only after that time.
+            # In a chain that rests, the vote of the next round comes only after two rests.
             rest_us = BftTiming(**world.plan.timing).rest if world.plan.timing.get("on_demand_height") else 0
-            if not self.wait(lambda: not self._silent(since), world.plan.patience + rest_us):
+            limit_us = world.plan.patience + 2 * rest_us
+            if not self.wait(lambda: not self._silent(since), limit_us):
                 silent = ", ".join(self._silent(since))
-                raise self._stuck(f"{silent}: up to date and connected, but took no part in the protocol for {self._limit}")
+                raise self._stuck(f"{silent}: up to date and connected, but took no part in the protocol for {limit_us / 1e6:g} s")
         return True
 
     def _check_reads(self) -> None:
