@@ -209,7 +209,7 @@ def test_register_refuses_a_kind_that_is_taken_and_fields_of_unsupported_types()
         field: complex
 
     with pytest.raises(TypeError, match="no wire check"):
-        wire.register(39)(Odd)
+        wire.register(59)(Odd)
     with pytest.raises(KeyError):
         encode(Another(1))
 
@@ -221,7 +221,7 @@ def test_register_requires_the_types_of_all_fields_and_elements_of_lists_are_che
         items: list[bytes]
 
     with pytest.raises(TypeError, match="Listed has the fields place, items, not items"):
-        wire.register(39, {"items": list[bytes]})(Listed)
+        wire.register(59, {"items": list[bytes]})(Listed)
     with pytest.raises(WireError, match=r"AppendEntries\.entries: bad value"):
         decode(msgpack.packb([5, 1, 0, 0, 0, 0, ["text"]]))
     with pytest.raises(WireError, match=r"InstallSnapshot\.members: bad value"):
@@ -231,11 +231,11 @@ def test_register_requires_the_types_of_all_fields_and_elements_of_lists_are_che
 def test_register_can_be_told_the_element_type_of_a_list() -> None:
     compiled = dataclasses.make_dataclass("compiled", [("items", list)], slots=True)
     with pytest.raises(TypeError, match="no wire check"):
-        wire.register(39)(compiled)
-    wire.register(39, {"items": list[bytes]})(compiled)
+        wire.register(59)(compiled)
+    wire.register(59, {"items": list[bytes]})(compiled)
     assert decode(encode(compiled([b"x"]))) == compiled([b"x"])
     with pytest.raises(WireError, match=r"compiled\.items: bad value"):
-        decode(msgpack.packb([39, ["text"]]))
+        decode(msgpack.packb([59, ["text"]]))
 
 
 def test_a_message_of_a_later_version_is_unknown_to_an_older_receiver() -> None:
@@ -275,12 +275,12 @@ def test_this_program_speaks_exactly_the_versions_from_the_oldest_to_its_own() -
 
 def test_a_field_of_any_type_takes_every_value_but_no_long_one_from_an_untrusted_sender() -> None:
     free = dataclasses.make_dataclass("free", [("value", Any)], slots=True)
-    wire.register(39)(free)
+    wire.register(59)(free)
     for value in (None, -1, "text", [[b"x"]]):
         assert decode(encode(free(value)), {39}) == free(value)
     long = free(bytes(wire.SHORT_BYTES))
     assert decode(encode(long)) == long
-    with pytest.raises(WireError, match=f"kind 39 may have at most {wire.SHORT_BYTES} bytes"):
+    with pytest.raises(WireError, match=f"kind 59 may have at most {wire.SHORT_BYTES} bytes"):
         decode(encode(long), {39})
 
 
@@ -300,7 +300,7 @@ def test_a_long_body_that_begins_with_an_empty_array_is_not_a_message() -> None:
 
 # ------------------------------------------------------------------------- values of each type of field, and limits
 
-KIND = 39
+KIND = 59
 
 
 @pytest.fixture(autouse=True)

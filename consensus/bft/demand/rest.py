@@ -117,7 +117,7 @@ class Rest:
     # ------------------------------------------------------------------------------------------- the round's time
 
     def _begin_resting(self) -> None:
-        sometimes("a member rests")
+        sometimes("a member lets the leader rest")
         if self.silent:
             sometimes("a member rests while another one is dark")
         self.rests = True

@@ -274,7 +274,7 @@ class Payloads:
                     old[digest] = stored
 
         for digest, stored in old.items():
-            sometimes("a batch leaves its queue: this node does not lead, and no leader seems to have it")
+            sometimes("a batch leaves its queue: no leader seems to have it")
             self._unqueue(digest, stored, None)
             self._fetched[digest] = None
 

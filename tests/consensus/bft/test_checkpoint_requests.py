@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 from bft_replicas import NAMES, TIMING
+from bft_solo import BLOCK, Solo
 from changing_replicas import ChangingCluster
 from idle_cores import RESTING, SECOND, IdleCores
 
@@ -11,8 +12,7 @@ from consensus.bft.block import ENDING_VERSION
 from consensus.bft.certificates import decode_checkpoint
 from consensus.bft.demand import leftovers, requests
 from consensus.bft.messages import Batch, CheckpointVote
-from consensus.bft.storage.records import BATCH
-from consensus.core import EntryKind
+from consensus.bft.storage import records
 
 ON_DEMAND = replace(TIMING, on_demand_height=1, snapshot_bytes=8 << 20, probe=0)
 """No checkpoint comes by itself."""
@@ -38,7 +38,7 @@ class Cluster(ChangingCluster):
         return self.core(name).observe().certified_snapshot
 
     def batches(self, name):
-        return [data for kind, data in self.core(name).state_records() if kind == BATCH]
+        return [data for kind, data in self.core(name).state_records() if kind == records.BATCH]
 
 
 @pytest.mark.parametrize("dead", [(), *((name,) for name in NAMES)])
@@ -135,9 +135,31 @@ def test_a_member_that_does_not_lead_drops_a_batch_that_no_leader_has():
     cores = IdleCores([RESTING] * 4)
     cores.wait(SECOND)
     cores.tell("n2", "resign")
-    cores.tell("n2", "receive", "n4", Batch("n4", int(EntryKind.BLOCK), b"user 7"))
+    cores.tell("n2", "receive", "n4", Batch("n4", BLOCK, b"user 7"))
     assert any(b"user 7" in data for _, data in cores.cores["n2"].state_records())
 
     cores.wait(leftovers.KEPT_US + SECOND)
 
     assert not any(b"user 7" in data for _, data in cores.cores["n2"].state_records())
+
+
+def test_a_restart_before_the_next_segment_does_not_bring_the_older_batches_back(monkeypatch):
+    cluster = Cluster()
+    monkeypatch.setattr(cluster.replicas["n1"]._gate, "rotate", lambda *arguments: None)
+    cluster.ask_for_checkpoint()
+    cluster.await_checkpoint()
+
+    cluster.stop("n1")
+    cluster.boot("n1")
+
+    assert not cluster.batches("n1")
+
+
+def test_a_batch_in_a_fetched_state_is_not_proposed_again_after_a_restart():
+    solo = Solo()
+    one = solo.block(solo.genesis, 1, [b"ordered"])
+    ordered, waiting = (records.batch("n2", BLOCK, payload) for payload in (b"ordered", b"waiting"))
+
+    replayed = records.replay([ordered, waiting, (records.BLOCK, one.encoded), (records.BASE, one.encoded)], solo.genesis)
+
+    assert replayed.batches == [("n2", BLOCK, b"waiting")]
