@@ -277,11 +277,11 @@ def test_a_field_of_any_type_takes_every_value_but_no_long_one_from_an_untrusted
     free = dataclasses.make_dataclass("free", [("value", Any)], slots=True)
     wire.register(59)(free)
     for value in (None, -1, "text", [[b"x"]]):
-        assert decode(encode(free(value)), {39}) == free(value)
+        assert decode(encode(free(value)), {59}) == free(value)
     long = free(bytes(wire.SHORT_BYTES))
     assert decode(encode(long)) == long
     with pytest.raises(WireError, match=f"kind 59 may have at most {wire.SHORT_BYTES} bytes"):
-        decode(encode(long), {39})
+        decode(encode(long), {59})
 
 
 def test_a_long_message_of_a_plugin_may_nest_even_if_its_sender_is_not_trusted() -> None:
