@@ -23,7 +23,7 @@ def forget_and_wait(cluster, feed, dark=()) -> None:
 
 
 @pytest.mark.simulation
-@pytest.mark.parametrize(("protocol", "nodes"), [("raft", 1), ("raft", 3), ("sim.examples.paxos:Paxos", 3)])
+@pytest.mark.parametrize(("protocol", "nodes"), [("raft", 1), ("raft", 3), ("bft", 4), ("sim.examples.paxos:Paxos", 3)])
 def test_a_script_passes_if_it_writes_nothing_after_a_forget(protocol, nodes):
     with VirtualCluster(nodes=nodes, domains=nodes, protocol=protocol) as cluster, cluster.feed() as feed:
         forget_and_wait(cluster, feed)

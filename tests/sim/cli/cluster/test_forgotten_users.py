@@ -24,6 +24,7 @@ TEXTS = ("anna.berger@example.org", "Zoë-ÅÄÖ-田中", '=HYPERLINK("x";1)', "
 NUMBER = 8_765_432_109_876_543
 PLANTED = (*TEXTS, NUMBER)
 KEPT = "ben-stays@example.org"
+FORGET_ROUTE = "/v2/models/{name}/forget"
 ERASURE_S = 60
 """As the manual says."""
 
@@ -103,17 +104,21 @@ def use_every_route(url):
         (feed + "unhide", {"items": ["stove"]}, 200),
         (feed + "delete", {"items": ["item-1"]}, 200),
         (feed + "configure", {"settings": {"max_users": 6000}}, 200),
-        (feed + "forget", {"users": [TEXTS[0]]}, 200),
     ]
     for path, body, expected in requests:
-        data = json.dumps(body).encode()
-        try:
-            answer = urllib.request.urlopen(url + path.format(name="feed", version="monday"), data, 20)
-        except urllib.error.HTTPError as error:
-            answer = error
-        with answer:
-            assert answer.status == expected, (path, answer.read())
+        post(url, path, body, expected)
     return {path for path, _, _ in requests}
+
+
+def post(url, path, body, expected=200):
+    try:
+        answer = urllib.request.urlopen(url + path.format(name="feed", version="monday"), json.dumps(body).encode(), 20)
+    except urllib.error.HTTPError as error:
+        answer = error
+    with answer:
+        found = json.load(answer)
+    assert answer.status == expected, (path, found)
+    return found
 
 
 def wait_until_erased(cluster, index):
@@ -122,6 +127,10 @@ def wait_until_erased(cluster, index):
         return all(answer.get("erasure", {}).get("done_index", 0) >= index for answer in answers)
 
     cluster.wait_for(is_done, timeout=ERASURE_S)
+
+
+def committed_height(status):
+    return status.nodes["n1"].status.fields["facts"]["committed_height"]
 
 
 def notes(cli):
@@ -141,7 +150,8 @@ def test_planted_ids_are_in_no_file_after_forget(protocol, nodes, written, tmp_p
         assert holders(written)
 
         used_routes = use_every_route(cluster.http_url("n1"))
-        index = json.loads(cli.inside("forget", "--json", *map(str, PLANTED[1:])).stdout)["index"]
+        cli.inside("forget", *map(str, PLANTED[1:]))
+        index = post(cluster.http_url("n1"), FORGET_ROUTE, {"users": [PLANTED[0]]})["index"]
         cli.inside("backup", str(written / "backup"))
         wait_until_erased(cluster, index)
 
@@ -157,15 +167,18 @@ def test_planted_ids_are_in_no_file_after_forget(protocol, nodes, written, tmp_p
     assert holders(written / "backup", [KEPT]), "the search cannot see ids in a backup"
     assert cluster.verify()
     assert {*used_commands, "forget"} == set(entries(SECTIONS))
-    assert used_routes == {route.path for route in (*manage.ROUTES, *ranking.ROUTES) if route.method == "POST"}
+    posts = {route.template for route in (*manage.ROUTES, *ranking.ROUTES) if route.method == "POST"}
+    assert {*used_routes, FORGET_ROUTE} == posts
 
 
 def test_a_stopped_bft_cluster_gives_no_backup_with_a_forgotten_user_and_a_recovered_one_names_its_first_state(tmp_path):
     with LocalCluster(tmp_path / "old", nodes=1, protocol="bft") as old, old.feed() as feed:
         feed.observe_many([(TEXTS[0], "tent"), (KEPT, "tent")])
         old.backup(tmp_path / "before")
-        feed.forget_users(TEXTS[0])
-        old.kill("n1")  # within the second before the erasure begins
+        wait_until_erased(old, feed.forget_users(TEXTS[1]).index)
+        feed.forget_users(TEXTS[0])  # the node now rests, so it stops before it erases again
+        height = committed_height(old.status())
+        old.wait_for(lambda status: committed_height(status) > height + 1)  # until its disk proves that the command is final
     cli = Cli(old.folder)
 
     refusal = cli.inside("backup", str(tmp_path / "after"), code=1).stderr
