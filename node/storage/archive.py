@@ -89,7 +89,8 @@ class Archive:
         if self._generations or self._settings.limit_bytes == NO_LIMIT:
             return
         ops: list[Op] = []
-        if journal.segment_numbers(self._disk.names(), "archive") and not self.inherited_index and last_index:
+        has_archive = self._settings.is_on or journal.segment_numbers(self._disk.names(), "archive")
+        if has_archive and last_index and not self.inherited_index:
             self.inherited_index = last_index
             ops += [Create(_INHERITED.name(last_index)), SyncDirectory()]
         if self._settings.is_on:

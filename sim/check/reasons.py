@@ -69,7 +69,7 @@ SENTENCES: Final = {
     ),
     "log_not_kept": (
         "{count:,} operations came before entry {first:,} and were not checked, because the nodes no longer have the log before "
-        "that; run the drill again, or set `archive = true` under [storage] in the nodes' config.toml"
+        "that; they delete it after a `forget`, and otherwise keep it with `archive = true` under [storage] in their config.toml"
     ),
     # A drill of our own nodes has left a check out.
     "no_digests": "the nodes of this protocol do not hash their states, so only their logs were compared",

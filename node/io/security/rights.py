@@ -63,7 +63,7 @@ _HOLDERS: Final[dict[int, str]] = {
 def refusal(what: str, needed: Rights, held: int) -> str:
     """Return what a client is told whose certificate does not allow `what`."""
     if needed == Rights.OPERATOR:
-        advice = "use clients/operator in the operator's folder"
+        advice = "use the cluster's own folder, or clients/operator of a deployed one"
     else:
         advice = f"the operator can make one with `ridethrough cluster certificates issue NAME {needed.name.lower()}`"
     return f"{NOT_PERMITTED}: {what} needs a certificate for {_HOLDERS[needed]}, and this one is for {_HOLDERS[held]}; {advice}"

@@ -286,8 +286,8 @@ def certificates(folder: Path) -> dict[str, Any] | None:
     "rights",
     type=click.Choice(("monitoring", "application", "operator")),
     metavar="RIGHTS",
-    help="monitoring: read metrics and the status. application: also rank, record, and manage single items and users. operator:"
-    " also export, configure, publish and reset.",
+    help="With monitoring, the client may read metrics and the status. With application, it may also rank, record, and manage"
+    " single items and users. With operator, it may also export, configure, publish and reset.",
 )
 @common
 def issue(name: str, rights: str, folder: Path) -> CertificateEntry:

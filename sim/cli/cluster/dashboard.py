@@ -61,7 +61,7 @@ def dashboard(run: Path | None, port: int | None, folder: Path) -> None:
 
     With RUN-FOLDER, such as runs/20261223-153605-default-7, play back that drill instead. If the drill is still running,
     follow it."""
-    if run is not None and running_drill(run / "cluster") is None:
+    if run is not None and not _can_follow(run):
         feed = _play_back(run)
         source, accounts = None, _accounts_of_run(run)
     else:
@@ -72,11 +72,18 @@ def dashboard(run: Path | None, port: int | None, folder: Path) -> None:
     _until_interrupted(_serve, feed, source, port, accounts)
 
 
+def _can_follow(run: Path) -> bool:
+    try:
+        return running_drill(run / "cluster") is not None
+    except PermissionError:
+        return False  # under sudo, the results of a drill belong to the caller, but its cluster belongs to root
+
+
 def _accounts_of_run(run: Path) -> tuple[str, ...]:
     """Return the further accounts that may see a finished drill. One on virtual time has no cluster's folder, and so none."""
     try:
         return layout.load(run / "cluster").http_accounts
-    except ClusterError:
+    except ClusterError, PermissionError:
         return ()
 
 

@@ -678,7 +678,7 @@ def _write_configs(cluster: LocalClusterFolder) -> None:
     }
     # The sign of an unfinished change must be durable before any file changes, and stay until all have.
     changed = cluster.folder / CHANGED_FILE
-    replace(changed, documents.dump(top).encode(), private_files.FILE_MODE)
+    replace(changed, documents.dump(top).encode(), private_files.FILE_MODE, owner_of=cluster.folder)
     for place in cluster.nodes:
         if cluster.epoch and not _keeps_committees(cluster, place.id):
             continue

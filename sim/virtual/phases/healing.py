@@ -427,7 +427,9 @@ class Healing:
             limit_us = world.plan.patience + 2 * rest_us
             if not self.wait(lambda: not self._silent(since), limit_us):
                 silent = ", ".join(self._silent(since))
-                raise self._stuck(f"{silent}: up to date and connected, but took no part in the protocol for {limit_us / 1e6:g} s")
+                raise self._stuck(
+                    f"{silent}: up to date and connected, but took no part in the protocol for {limit_us / 1e6:g} s"
+                )
         return True
 
     def _check_reads(self) -> None:

@@ -108,18 +108,18 @@ def test_the_archive_of_an_earlier_release_stays_and_only_the_new_one_is_limited
     assert node.archived_bytes(first=inherited[-1] + 1) < LIMIT_BYTES + 3 * SEGMENT_BYTES
 
 
-def test_an_upgrade_that_applies_an_old_forget_again_keeps_the_archive_and_names_it():
+@pytest.mark.parametrize("segments", [0, 2], ids=["only the live segment", "archived segments"])
+def test_an_upgrade_that_applies_an_old_forget_again_keeps_the_whole_log_and_names_it(segments):
     node = Node()
     node.send(commands.observe([(ANNA, 1)]))
-    node.fill(2)
-    inherited = node.archived()
+    node.fill(segments)
     node.send(commands.forget_users([ANNA]))
 
     node.upgrade()
     node.boot()
     node.run(3)
 
-    assert set(inherited) <= set(node.archived())
+    assert node.archived() == list(range(1, node.archived()[-1] + 1))
     erasure = node.replica.status(node.now)["erasure"]
     assert erasure["done_index"] == erasure["due_index"]
     assert "archive-*.seg" in erasure["files"]

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import shutil
 import socket
 import tomllib
@@ -226,6 +227,18 @@ def test_unknown_nodes_and_domains_are_answered_with_the_known_ones(made: layout
         made.of_domain("Z")
     with pytest.raises(ClusterError, match="no node 'n9'; there are: n1, n2, n3, n4, n5"):
         made.node("n9")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_a_change_that_root_makes_leaves_the_owner_all_files(tmp_path: Path) -> None:
+    owner = 4321
+    cluster = layout.create(tmp_path / "c", settings=SMALL)
+    for path in (cluster.folder, *cluster.folder.rglob("*")):
+        os.chown(path, owner, owner)
+
+    layout.write_configs(cluster)
+
+    assert [path for path in cluster.folder.rglob("*.toml") if path.stat().st_uid != owner] == []
 
 
 def test_only_the_owner_can_read_private_keys(made: layout.LocalClusterFolder) -> None:
