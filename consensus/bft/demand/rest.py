@@ -186,14 +186,16 @@ class Rest:
             failures = block.rotation.failures[number]
             exile_blocks = rotation.exile_blocks(block.rotation, failures)
 
+        last_active, last_skipped = block.standing[number]
         if self._ledger.committee.members[number] not in self.silent:
-            # A single failure stays on record during a rest. Almost every start of a cluster causes one, and it would cost five
-            # minutes of blocks to clear it, while it only makes a second exile longer.
-            return number in block.schedule and failures <= 1
+            # The members of a new cluster never start together. The first writes let the exile of a latecomer run out.
+            has_only_started_late = last_skipped <= QUIET_ROUNDS and last_active > last_skipped
+            # A single failure stays on record during a rest. It would cost five minutes of blocks to clear it, while it only
+            # makes a second exile longer.
+            return (number in block.schedule or has_only_started_late) and failures <= 1
         if number in block.schedule:
             return False
 
         # Its exile runs out now, so that it leads as soon as it is back. The longest one never would: the member's reserved
         # rounds renew it.
-        last_skipped = block.standing[number][1]
         return failures == rotation.MAX_FAILURES or not last_skipped or block.height > last_skipped + exile_blocks

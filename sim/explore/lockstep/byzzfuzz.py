@@ -191,8 +191,9 @@ class Fuzz(Strategy):
         return forging.bad_qc(self.own, self.known, self.round + rng.randint(0, 2), block)
 
     def _any_block(self, block: Block, rng: random.Random) -> Block:
-        # The committee of these runs cannot change. The fault `usurper` of campaigns forges endings.
-        names = [entry.name for entry in fields(block) if entry.name not in ("encoded", "digest", "ending")]
+        # The committee of these runs cannot change, and their chain never works on demand. In campaigns, the faults `usurper` and
+        # `schemer` forge these fields.
+        names = [entry.name for entry in fields(block) if entry.name not in ("encoded", "digest", "ending", "on_demand")]
         name = rng.choice(names)
         old = getattr(block, name)
         new: Any

@@ -88,6 +88,18 @@ def test_a_chain_rests_while_a_member_is_dark_and_lets_it_lead_as_soon_as_it_is_
     assert cores.cores["n1"].absent_members(cores.now) == []
 
 
+def test_a_new_chain_rests_soon_although_a_member_has_missed_its_first_turn():
+    cores = IdleCores()
+    cores.dark.add("n3")
+    cores.wait(SECOND)
+    cores.dark.clear()
+
+    cores.wait(3 * SECOND)
+
+    assert "n3" not in cores.facts()["schedule"]
+    assert cores.facts()["resting"]
+
+
 def test_a_disk_that_hangs_during_a_rest_is_found():
     cores = resting()
 

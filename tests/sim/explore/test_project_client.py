@@ -105,7 +105,9 @@ def test_a_default_campaign_gives_the_client_a_few_seeds_and_leaves_the_others_a
     drawn = [Request(options).plan(seed) for seed in range(EVERY)]
 
     assert sum(plan.project_client for plan in drawn) == 1
-    assert all(plan == draw(plan.seed, options) for plan in drawn if not (plan.project_client or plan.failovers))
+    others = [plan for plan in drawn if not (plan.project_client or plan.failovers or plan.timing.get("on_demand_height"))]
+    assert others
+    assert all(plan == draw(plan.seed, options) for plan in others)
     assert plans.loads(plans.dumps(drawn[-1])).project_client
 
 
