@@ -422,9 +422,10 @@ class Healing:
         if world.protocol.takes_part is not None:
             running = [core for name in world.members if (core := world.core(name)) is not None]
             since = max((core.observe().term for core in running), default=0)
-            # In a chain that rests, the vote of the next round comes only after two rests.
+            # In a chain that rests, each round takes a rest. A correct member does not vote for a block that reaches it later
+            # than the votes of a quorum, so it must get the chance under every leader.
             rest_us = BftTiming(**world.plan.timing).rest if world.plan.timing.get("on_demand_height") else 0
-            limit_us = world.plan.patience + 2 * rest_us
+            limit_us = world.plan.patience + (len(world.members) + 1) * rest_us
             if not self.wait(lambda: not self._silent(since), limit_us):
                 silent = ", ".join(self._silent(since))
                 raise self._stuck(

@@ -191,7 +191,7 @@ def test_the_files_of_all_clients_follow_the_members_and_the_operator_is_told(re
     assert listed(remote) == ["n1", "n3"]
     members.remove(remote, "n3", 60, said.append)
     assert listed(remote) == ["n1", "n2"]
-    assert "a copy of clients/default or clients/shop, copy it to them again" in said[-1]
+    assert "a copy of clients/default or clients/monitoring or clients/shop, copy it to them again" in said[-1]
     assert client_file.load(remote / "clients" / "shop").tls.key.name == "own-key.pem"
     assert "node/n3" in read_revoked(remote / "clients" / "shop" / "revoked.txt")[0]
 

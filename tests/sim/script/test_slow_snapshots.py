@@ -1,5 +1,6 @@
 """A node that needs a snapshot gets it over links on which each piece takes seconds."""
 
+from itertools import count, islice
 from random import Random
 
 import pytest
@@ -24,8 +25,13 @@ def test_a_snapshot_takes_little_longer_than_its_bytes_need_on_a_narrow_link(pro
     with cluster, cluster.client() as client:
         cluster.kill("n1")
         rng = Random(1)
-        for number in range(WRITES):
-            client.submit(put(b"key-%d" % (number % KEYS), rng.randbytes(VALUE_BYTES)))
+        writes = (put(b"key-%d" % (number % KEYS), rng.randbytes(VALUE_BYTES)) for number in count())
+        for write in islice(writes, WRITES):
+            client.submit(write)
+        # A BFT member fetches the entries after the snapshot at the same time, so end with a snapshot and leave few of those.
+        snapshot_index = client.status("n2")["snapshot_index"]
+        while client.status("n2")["snapshot_index"] == snapshot_index:
+            client.submit(next(writes))
         cluster.rate(kbytes_per_s=KBYTES_PER_S)
 
         cluster.start("n1")

@@ -81,6 +81,7 @@ GUARDED = {
     "bft-a-new-checkpoint-just-after-a-denial": "After one denial, a member turns to a checkpoint of which it hears next.",
     "bft-a-new-checkpoint-just-before-the-last-denial": "The same, if it hears of that checkpoint just before the last denial.",
     "bft-a-peers-state-from-ahead-of-the-log": "A diverged replica takes no peer's state from ahead of its own log.",
+    "bft-a-resting-chain-and-a-late-proposal": "A member takes part although it misses one of the few rounds of a resting chain.",
     "bft-a-session-is-evicted-before-it-is-confirmed": (
         "The real client gives up a session that was evicted before it was confirmed."
     ),
