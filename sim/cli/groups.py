@@ -14,7 +14,8 @@ POSIX_MODULES: Final = (
     "sim.cli.bench.",
     "sim.cli.cluster.",
     "sim.cli.crash_test",
-    "sim.cli.model.import_export",
+    "sim.cli.model.import_table",
+    "sim.cli.model.export",
     "sim.cli.model.manage",
     "sim.cli.model.rank",
 )

@@ -21,8 +21,8 @@ SECTIONS: Final = {
         Entry("forget", "sim.cli.model.manage", "Remove users from all versions, and from the disks."),
     ),
     "Files": (
-        Entry("import", "sim.cli.model.import_export", "Train the model with a table of interactions."),
-        Entry("export", "sim.cli.model.import_export", "Write users, items and their factors to files."),
+        Entry("import", "sim.cli.model.import_table", "Train the model with a table of interactions."),
+        Entry("export", "sim.cli.model.export", "Write users, items and their factors to files."),
         Entry("load", "sim.cli.model.manage", "Load factors that were exported or trained elsewhere."),
         Entry("evaluate", "sim.cli.model.evaluate", "Measure how well the model predicts your own data."),
     ),

@@ -1,4 +1,4 @@
-"""The commands `import` and `export` of `ridethrough model`."""
+"""The command `import` of `ridethrough model`."""
 
 import gc
 import sys
@@ -32,13 +32,11 @@ from node.admin.model.importing import (
 )
 from node.admin.tables.parts import Parts
 from node.admin.tables.source import UnreadableTable
-from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
 from node.io.client.client import Client
 from node.io.client.raft_writes import RaftWrites
 from node.io.file_lookup import is_file
 from node.io.net.reactor import run_hosted
 from node.io.terminal import echo
-from node.ranking.commands import SERVING
 from node.ranking.settings import ModelSettings
 from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli import command_line
@@ -46,7 +44,6 @@ from sim.cli.cluster.options import common, say, wants_json
 from sim.cli.model import expiry, floods
 from sim.cli.model.reading import given_options, read, reading_of, reading_options, rereadable
 from sim.local import access
-lazy from node.admin.model.exporting import Exporter, NoVersion
 
 SHOWN_ROWS: Final = 10
 _TICK_S: Final = 0.05
@@ -338,47 +335,3 @@ async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:
     earlier = f"; {before:,} had been imported before" if before else ""
     say(f"{imported:,} rows imported in {seconds:.1f} s{earlier}; durable at index {importer.index}")
     return {"before": before, "imported": imported, "index": importer.index, "seconds": round(seconds, 3)}
-
-
-@click.command()
-@click.argument("to", type=click.Path(path_type=Path), metavar="DIR", help="The folder for the files.")
-@click.option(
-    "--version",
-    default=SERVING,
-    show_default=True,
-    help="The version to export: a published one, `serving` (the one in use), or `live` (the one that learns).",
-)
-@click.option(
-    "--format",
-    "formats",
-    type=command_line.Names(FORMATS),
-    default=CSV,
-    show_default=True,
-    help=f"Format of the tables: {' or '.join(FORMATS)}. To get both, separate them with a comma.",
-)
-@click.option("--exact", is_flag=True, help=EXACT_HELP)
-@common
-def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, folder: Path) -> dict[str, Any]:
-    """Write the model's users and items, with their factors, to files in DIR."""
-    cluster = requests.require_model(access.load(folder))
-
-    async def write() -> dict[str, Any]:
-        async with requests.connected_to_model(cluster) as client:
-            exporter = await Exporter.find(client, version)
-            with progress.shown("exporting", exporter.rows) as watch:
-                facts = await exporter.write(to, formats, watch, exact=exact)
-            if exporter.guarded:
-                echo(
-                    f"warning: {exporter.guarded:,} of the texts in the CSV files got a ' in front, so that no spreadsheet takes "
-                    "them as formulas; --exact and --format parquet write them unchanged",
-                    err=True,
-                )
-            return facts
-
-    try:
-        check_formats(formats)
-        facts = trio.run(write)
-    except (TableError, NoVersion) as error:
-        raise ClusterError(str(error)) from None
-    say(f"{to}: version {facts['version']}, {facts['users']:,} users, {facts['items']:,} items, at index {facts['last_index']}")
-    return {"folder": str(to), **facts}
