@@ -156,6 +156,14 @@ class HasFormats(Protocol):
         """Return whether the state is still that of a new cluster, to which this well-formed first command is applied."""
 
 
+class HasModels(Protocol):
+    """Optional addition to `HasFormats`, for a machine that can use a later format of commands with an earlier model."""
+
+    @property
+    def model_format(self) -> int:
+        """The oldest format that has the present model."""
+
+
 class HasErasingCommands(Protocol):
     """Optional addition to `Machine`, for a machine with commands that remove personal data."""
 
@@ -215,6 +223,7 @@ class MachineAbilities:
         self.costly_queries: HasCostlyQueries | None = offering(machine, "queries_a_turn")
         self.shared_queries: SharesQueries | None = offering(machine, "query_together")
         self.formats: HasFormats | None = offering(machine, "format_of")
+        self.models: HasModels | None = offering(machine, "model_format")
         self.erasing_commands: HasErasingCommands | None = offering(machine, "erases")
         self.surges: WatchesSurges | None = offering(machine, "surge_percent")
         self.fading: FadesVotes | None = offering(machine, "faded_votes")

@@ -72,7 +72,7 @@ def due_switches(statuses: Iterable[StatusFields], folder: Path, *, is_local: bo
 
 
 def _has_format_below(status: StatusFields, newest: int) -> bool | None:
-    found = status.get("command_format")
+    found = status.get("model_format")
     if status.get("machine") != "ranking" or type(found) is not int:
         return None
     return found < newest

@@ -27,6 +27,12 @@ byte for byte like a node that does not know them.
     SET       [15, table, row ids, values, add]                  like DELTA, but rows may have any length
     RESET     [16, version, expected | nil]
 
+All models carry out the kinds of format 9. The first of them that succeeds puts that format to use, and so does a CONFIGURE that
+names `format` with the value 9, directly behind the required settings.
+
+    NOTE_IMPORT [17, source, record, number of records before it]         the record has 1 .. 2,048 bytes
+    RETITLE   [18, items, titles, replace]                                1 .. 256 items
+
 A result is [status, *fields]. With a status other than OK there is one field, a text, and the command has changed nothing."""
 
 import operator
@@ -42,10 +48,15 @@ from node.encoded import RankingCommand
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
 from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, RULES, STEADY_FORGETTING, ModelSettings
 
-FORMAT: Final = 8
+FORMAT: Final = 9
 """Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, version 4 model 3,
-version 5 its rules 2, version 6 its rules 3 with the setting `expire`, version 7 the setting `forgetting`, and version 8 its
-value 2."""
+version 5 its rules 2, version 6 its rules 3 with the setting `expire`, version 7 the setting `forgetting`, version 8 its
+value 2, and version 9 NOTE_IMPORT and RETITLE."""
+FORMAT_OF_RECORDS: Final = 9
+"""The format with which the state has records of imports."""
+FORMAT_KEY: Final = "format"
+"""Among the names in CONFIGURE: the state uses this format from now on. A new cluster begins so, because a later switch would
+need every member."""
 RULES_KEY: Final = "rules"
 """Among the names in CONFIGURE: model 3 follows these rules from now on (`settings.RULES`)."""
 FIRST_RULES_KEY: Final = "first_rules"
@@ -60,6 +71,8 @@ MAX_BIAS: Final = 1 << 24
 """Largest absolute value of a bias or a factor: 256.0 in Q16."""
 MAX_SOURCE_BYTES: Final = 256
 """Maximum bytes of the name of an import's source."""
+MAX_RECORD_BYTES: Final = 2048
+"""Maximum bytes of the record of an import."""
 MAX_ROW_NUMBER: Final = 1 << 48
 MAX_TITLE_BYTES: Final = 512
 """Maximum bytes of a title in UTF-8."""
@@ -108,6 +121,11 @@ class Kind(IntEnum):
     RESET = 16
     """Like ROLLBACK, and also set all that the live version has learned, and popularity, back to that version. In model 3,
     so are the counts of imports."""
+    NOTE_IMPORT = 17
+    """Store a record about a source before its first row, and begin to count its rows. The machine does not read the record. The
+    command fails unless the state has the expected number of records. So two importers cannot both begin the same rows."""
+    RETITLE = 18
+    """Set the titles of those items that exist. Unlike UPSERT, this brings back no item that was deleted or has expired."""
 
 
 class Status(IntEnum):
@@ -117,7 +135,8 @@ class Status(IntEnum):
     MALFORMED = 1
     """Not a valid command. `RankingMachine.check` refuses the same ones."""
     CONFLICT = 2
-    """The serving version or the revision of the settings is not the expected one, or the settings do not fit the state."""
+    """The serving version or the revision of the settings is not the expected one, or the number of records is not, or the
+    settings do not fit the state."""
     UNKNOWN = 3
     """A version, or the row of a delta, does not exist."""
     EXISTS = 4
@@ -159,6 +178,8 @@ class Result:
     - CONFIGURE: the model's number before the command, the new revision of the settings (how often they were set)
     - HIDE, DELETE, FORGET: number of ids for which that changed anything, number of unknown ids (they are no error)
     - SET: number of rows, how many of them are new
+    - NOTE_IMPORT: number of all records, 1 if this command has put format 9 to use
+    - RETITLE: number of changed titles
     """
 
     status: Status
@@ -254,6 +275,16 @@ def import_rows(source: str, first: int, users: Sequence[Id], items: Sequence[Id
     return _pack(kind, source, first, list(users), list(items), None if values is None else list(values))
 
 
+def note_import(source: str, record: bytes, expected: int) -> bytes:
+    """Return a NOTE_IMPORT command. `expected`: the number of records that the state must have (`queries.import_records`)."""
+    return _pack(Kind.NOTE_IMPORT, source, record, expected)
+
+
+def retitle(items: Sequence[Id], titles: Sequence[str], *, replace: bool) -> bytes:
+    """Return a RETITLE command for 1 .. 256 items. Without `replace`, items that have a title keep it."""
+    return _pack(Kind.RETITLE, list(items), list(titles), replace)
+
+
 def _has_negative(values: Sequence[int] | None) -> bool:
     try:
         return values is not None and min(values, default=0) < 0
@@ -306,14 +337,22 @@ def upsert_items(items: Sequence[tuple[Id, int | None, str | None]]) -> bytes:
 
 
 def configure(
-    settings: ModelSettings | None = None, expected: int | None = None, *, model: int | None = None, rules: int | None = None
+    settings: ModelSettings | None = None,
+    expected: int | None = None,
+    *,
+    model: int | None = None,
+    rules: int | None = None,
+    format: int | None = None,
 ) -> bytes:
     """Return a CONFIGURE command with all `settings` (None: the defaults). `expected`: the command has no effect unless the
     settings have this revision (`queries.stats`); that of model 1 is 0. None: any revision. `model`: switch to this model, 2 or
     3, unless the machine has a later one. None: model 1, with which every machine begins, becomes model 3; the others stay.
     `rules`: switch model 3 to these rules, 1 to 3, unless it has later ones. None: a machine that this command switches to
-    model 3 gets the newest rules, and `forgetting=2` unless `settings` say otherwise; the others keep theirs."""
+    model 3 gets the newest rules, and `forgetting=2` unless `settings` say otherwise; the others keep theirs.
+    `format`: 9 puts that format of commands to use."""
     table = (settings or ModelSettings()).stored_table()
+    if format is not None:
+        table = {name: table[name] for name in _REQUIRED_SETTINGS} | {FORMAT_KEY: format} | table
     if rules is None and model != 2:
         if FORGETTING_KEY not in table:
             table[FIRST_FORGETTING_KEY] = STEADY_FORGETTING
@@ -397,6 +436,8 @@ _FIELDS: Final[dict[int, int]] = {
     Kind.FORGET: 1,
     Kind.SET: 4,
     Kind.RESET: 2,
+    Kind.NOTE_IMPORT: 3,
+    Kind.RETITLE: 3,
 }
 _NAMES: Final[dict[int, str]] = {kind: kind.name for kind in Kind}
 """Looking up an enum's member would take a tenth of the time of decoding a small command."""
@@ -455,11 +496,16 @@ def _check(fields: list[Any]) -> None:
         _check_ids(fields)
     elif kind == Kind.SET:
         _check_set(fields)
+    elif kind == Kind.NOTE_IMPORT:
+        _check_note(fields)
+    elif kind == Kind.RETITLE:
+        _check_retitle(fields)
 
 
 _REQUIRED_SETTINGS: Final = tuple(ModelSettings().stored_table())
 _NAMES_IN_CONFIGURE: Final = [
-    [*_REQUIRED_SETTINGS, *expire, *forgetting, *rules]
+    [*_REQUIRED_SETTINGS, *format, *expire, *forgetting, *rules]
+    for format in ((), (FORMAT_KEY,))
     for expire in ((), (EXPIRE_KEY,))
     for forgetting in ((), (FORGETTING_KEY,), (FIRST_FORGETTING_KEY,))
     for rules in ((), (RULES_KEY,), (FIRST_RULES_KEY,))
@@ -476,7 +522,10 @@ def _check_configure(fields: list[Any]) -> None:
         raise CommandError(f"CONFIGURE takes a value for each of: {required}, and may add expire, forgetting and rules")
     _check_column(values, "value", 0, MAX_ROW_NUMBER, "setting")
     settings = dict(zip(names, values, strict=True))
-    others = {name: settings.pop(name) for name in (RULES_KEY, FIRST_RULES_KEY, FIRST_FORGETTING_KEY) if name in settings}
+    no_settings = (RULES_KEY, FIRST_RULES_KEY, FIRST_FORGETTING_KEY, FORMAT_KEY)
+    others = {name: settings.pop(name) for name in no_settings if name in settings}
+    if others.get(FORMAT_KEY, FORMAT_OF_RECORDS) != FORMAT_OF_RECORDS:
+        raise CommandError(f"CONFIGURE: {FORMAT_KEY} must be {FORMAT_OF_RECORDS}, or be left out")
     if names[-1] in (RULES_KEY, FIRST_RULES_KEY) and not 2 <= values[-1] <= RULES:
         raise CommandError(f"CONFIGURE: this release knows the rules 2 and 3, not the rules {values[-1]}")
     if others.get(FIRST_FORGETTING_KEY, 1) not in (1, STEADY_FORGETTING):
@@ -511,6 +560,29 @@ def _check_set(fields: list[Any]) -> None:
     fields[2] = _stored_ids(rows, "id", "row")
     _check_column(values, "a factor in Q16", -MAX_BIAS, MAX_BIAS, "number")
     fields[1] = TABLE_NAMES[table]
+
+
+def _check_note(fields: list[Any]) -> None:
+    _, source, record, expected = fields
+    if type(source) is not str or not 1 <= len(source.encode()) <= MAX_SOURCE_BYTES:
+        raise CommandError(f"NOTE_IMPORT: the source must be a text of 1 to {MAX_SOURCE_BYTES} bytes, not {show(source)}")
+    if type(record) is not bytes or not 1 <= len(record) <= MAX_RECORD_BYTES:
+        raise CommandError(f"NOTE_IMPORT: the record must be 1 to {MAX_RECORD_BYTES} bytes, not {show(record)}")
+    if type(expected) is not int or expected < 0:
+        raise CommandError(f"NOTE_IMPORT: the expected number of records must be an integer from 0, not {show(expected)}")
+
+
+def _check_retitle(fields: list[Any]) -> None:
+    _, items, titles, replace = fields
+    if type(items) is not list or not 1 <= len(items) <= MAX_ROWS:
+        raise CommandError(f"RETITLE needs a list of 1 to {MAX_ROWS} items; send several commands for more")
+    if type(titles) is not list or len(titles) != len(items):
+        raise CommandError(f"RETITLE needs as many titles as items ({len(items)})")
+    if type(replace) is not bool:
+        raise CommandError(f"RETITLE: replace must be true or false, not {show(replace)}")
+    fields[1] = _stored_ids(items, "id", "item")
+    for place, title in enumerate(titles):
+        _check_title(title, place)
 
 
 def _check_interactions(fields: list[Any], first: int) -> None:
@@ -595,8 +667,13 @@ def _check_upsert(fields: list[Any]) -> None:
             raise CommandError(f"item {place}: id must be {EXPECTED}, not {show(item)}")
         if bias is not None and (type(bias) is not int or not -MAX_BIAS <= bias <= MAX_BIAS):
             raise CommandError(f"item {place}: bias must be an integer from {-MAX_BIAS} to {MAX_BIAS} (Q16), not {show(bias)}")
-        if title is not None and (type(title) is not str or len(title.encode()) > MAX_TITLE_BYTES or "\0" in title):
-            raise CommandError(f"item {place}: title must be a text of at most {MAX_TITLE_BYTES} bytes without NUL")
+        if title is not None:
+            _check_title(title, place)
+
+
+def _check_title(title: Any, place: int) -> None:
+    if type(title) is not str or len(title.encode()) > MAX_TITLE_BYTES or "\0" in title:
+        raise CommandError(f"item {place}: title must be a text of at most {MAX_TITLE_BYTES} bytes without NUL")
 
 
 def _check_version(name: Any, what: str, reserved_allowed: bool) -> None:

@@ -21,7 +21,7 @@ _ORDINARY: Final = frozenset(
 """The first two bytes of nearly all interactions: a short msgpack array, and the kind. These commands need not be decoded."""
 _IMPORTS: Final = frozenset(start for start in _ORDINARY if start[1] in (Kind.IMPORT, Kind.IMPORT_SIGNED))
 
-_ROW: Final = {Kind.DELTA: 4, Kind.SET: 4, Kind.UPSERT: 12}
+_ROW: Final = {Kind.DELTA: 4, Kind.SET: 4, Kind.UPSERT: 12, Kind.RETITLE: 12}
 """Kind -> work for each row, for commands that change their rows one by one."""
 _ERASE: Final = 24
 """Work for erasing any rows from one version."""
@@ -31,12 +31,12 @@ _LISTED_ID: Final = 8
 """Work for entering an id in a list of `node.ranking.tables.lists`, or removing it."""
 _SWEPT_ID: Final = 2
 """With the rules 3, the work of the sweep for each id that a command names (`node.ranking.removal.turnover.ID_WORK`)."""
-_ID_FIELD: Final = {Kind.UPSERT: 1, Kind.DELETE: 1, Kind.FORGET: 1, Kind.SET: 2}
+_ID_FIELD: Final = {Kind.UPSERT: 1, Kind.RETITLE: 1, Kind.DELETE: 1, Kind.FORGET: 1, Kind.SET: 2}
 """Kind -> the index of the field that lists its ids, for the commands that do a step of the sweep."""
 _SMALL_MODEL: Final = 640
 """If a full model is limited to fewer ids than this, it makes room in so many portions that these cost more than learning."""
 _VERSION: Final = 256
-"""Work for beginning a version, a reset or new settings."""
+"""Work for beginning a version, a reset or new settings, or for hashing a block of records of imports."""
 _COPIED_A_UNIT: Final = 1024
 """So many bytes of a version are copied in a unit."""
 
@@ -77,14 +77,14 @@ def extra_bytes(commands: Sequence[bytes], state: State, block_bytes: int) -> in
 
 def _work(fields: list[Any], state: State) -> int:
     kind = fields[0]
-    if kind == Kind.UPSERT:
+    if kind in (Kind.UPSERT, Kind.RETITLE):
         return _ROW[kind] * len(fields[1])
     if kind in (Kind.DELTA, Kind.SET):
         return _ROW[kind] * len(fields[2])
     if kind in (Kind.PUBLISH, Kind.RESET):
         # The copy is put off, but the very next command may need it.
         return _VERSION + state.live().size() // _COPIED_A_UNIT
-    if kind == Kind.CONFIGURE:
+    if kind in (Kind.CONFIGURE, Kind.NOTE_IMPORT):
         return _VERSION
     if kind == Kind.HIDE:
         return _listing(len(fields[1]), state)

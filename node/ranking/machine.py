@@ -15,6 +15,7 @@ from node.machine import LOCAL_ERRORS, QueryError, Usage, apply_each
 from node.ranking import costs, switching
 from node.ranking.answering import ranker
 from node.ranking.answering.fallback import Fallback
+from node.ranking.answering.imports import encode_listing
 from node.ranking.answering.newcomers import Newcomers
 from node.ranking.answering.rows import encode_rows
 from node.ranking.arithmetic import layout
@@ -23,6 +24,8 @@ from node.ranking.commands import (
     FIRST_FORGETTING_KEY,
     FIRST_RULES_KEY,
     FORMAT,
+    FORMAT_KEY,
+    FORMAT_OF_RECORDS,
     LIVE,
     MAX_IMPORTS,
     RULES_KEY,
@@ -35,6 +38,7 @@ from node.ranking.commands import (
     Table,
     UnknownToModel1,
     decode,
+    decode_result,
     encode_result,
     show,
 )
@@ -45,13 +49,14 @@ from node.ranking.learning import runs
 from node.ranking.learning.admission import Admission, unknown
 from node.ranking.learning.learner import FADED_VOTES, VOTES, Learner, VoteCount
 from node.ranking.learning.surge import Surge
-from node.ranking.model import forgetting, import_counts, recent, regulars, snapshots
+from node.ranking.model import forgetting, import_counts, import_records, recent, regulars, snapshots
 from node.ranking.model.columns import ITEMS, USERS, bytes_of_rows
 from node.ranking.model.state import VACANT, Image, State
 from node.ranking.model.versions import Version
 from node.ranking.queries import (
     LATER_FORGETTING_KEY,
     LATER_RULES_KEY,
+    ImportListing,
     ImportProgress,
     Rank,
     Ranking,
@@ -60,6 +65,7 @@ from node.ranking.queries import (
     decode_ranking,
     encode_ranking,
     rank,
+    source_key,
 )
 from node.ranking.removal import turnover
 from node.ranking.removal.expiry import EXPIRED
@@ -80,7 +86,7 @@ KEPT_BYTES: Final = 8 << 20
 The bound is low because the logs go on growing after that, only more slowly."""
 
 
-_CONFIGURE: Final = int(Kind.CONFIGURE)
+_NOT_OF_MODEL_1: Final = range(Kind.CONFIGURE + 1, Kind.RESET + 1)
 _INTERACTIONS: Final = frozenset({Kind.OBSERVE, Kind.IMPORT, Kind.OBSERVE_SIGNED, Kind.IMPORT_SIGNED})
 _MALFORMED: Final = encode_result(Status.MALFORMED, "this is no valid command of any kind that model 2 knows")
 """Results are part of the state. With this one, the wording of `check` may change."""
@@ -122,6 +128,8 @@ class RankingMachine:
             Kind.FORGET: self._forget,
             Kind.SET: self._set,
             Kind.RESET: self._rollback,
+            Kind.NOTE_IMPORT: self._note_import,
+            Kind.RETITLE: self._retitle,
         }
 
     def _use(self, state: State, present: Turnover | None = None) -> None:
@@ -194,7 +202,7 @@ class RankingMachine:
             return UNKNOWN_KIND if self._state.model == 1 else _MALFORMED
         except CommandError as error:
             return encode_result(Status.MALFORMED, str(error))
-        if fields[0] > _CONFIGURE and self._state.model == 1:
+        if self._state.model == 1 and fields[0] in _NOT_OF_MODEL_1:
             return UNKNOWN_KIND
         if fields[0] not in _INTERACTIONS:
             self._learner.flush()
@@ -260,6 +268,34 @@ class RankingMachine:
         if len(state.imports) >= MAX_IMPORTS:
             return TOO_MANY_IMPORTS
         return self._admission.too_large(len(source.encode()))
+
+    def _note_import(self, fields: list[Any]) -> bytes:
+        _, source, record, expected = fields
+        state, key = self._state, source_key(source)
+        present = len(state.import_records or ())
+        if expected != present:
+            return encode_result(Status.CONFLICT, f"there are {present} records of imports, not {expected}; nothing was changed")
+        more = import_records.bytes_of(key, record) + import_counts.SOURCE_BYTES
+        full = self._no_room_for_source(source) or self._admission.make_room_for_bytes(more)
+        if full:
+            return full
+
+        is_switch = state.import_records is None
+        state.use_records().append(key, record)
+        state.count_import(source, state.imported(source))  # a count of 0 tells an import that has begun from one that was reset
+        return encode_result(Status.OK, present + 1, int(is_switch))
+
+    def _retitle(self, fields: list[Any]) -> bytes:
+        _, items, titles, replaces = fields
+        rows = []
+        for item, title in zip(items, titles, strict=True):
+            present = self.title(item)
+            if present is not None and present != title and (replaces or not present):
+                rows.append([item, None, title])
+        if rows and not decode_result(result := self._upsert([Kind.UPSERT, rows])).ok:
+            return result
+        self._state.use_records()
+        return encode_result(Status.OK, len(rows))
 
     def _delta(self, fields: list[Any]) -> bytes:
         _, table, rows, deltas = fields
@@ -436,6 +472,8 @@ class RankingMachine:
             turnover.begin(state)
         if settings.forgetting == STEADY_FORGETTING and earlier_forgetting != STEADY_FORGETTING:
             forgetting.begin_measuring(state.extra)
+        if FORMAT_KEY in others:
+            state.use_records()
         state.extra[_REVISION] = revision + 1
         self._use(state, self._turnover)
         return encode_result(Status.OK, model, revision + 1)
@@ -528,6 +566,8 @@ class RankingMachine:
         if isinstance(wanted, ImportProgress):
             rows: bytes = msgpack.packb(self._state.imported(wanted.source))
             return rows
+        if isinstance(wanted, ImportListing):
+            return encode_listing(self._state, wanted)
         if isinstance(wanted, Rows):
             return encode_rows(self._state, self._version(wanted.version)[1], wanted.table, wanted.first, wanted.details)
         (ranking,) = self.rank_each(wanted, (wanted.user,))
@@ -642,6 +682,11 @@ class RankingMachine:
     @property
     def format_in_use(self) -> int:
         """The oldest format of commands whose machines can have this state."""
+        return self.model_format if self._state.import_records is None else FORMAT_OF_RECORDS
+
+    @property
+    def model_format(self) -> int:
+        """The oldest format of commands that has this model, its rules and its settings (`node.machine.HasModels`)."""
         if forgetting.has_speeds(self._state.extra):
             return switching.FORMAT_OF_STEADY_FORGETTING
         if self._state.can_forget:

@@ -10,12 +10,15 @@ IMPORTED  [3, source]                                                      -> ho
 ROWS  [4, table, version, first row]                                       -> rows of the model (`node.ranking.answering.rows`)
        With an optional fifth field `true`, the answer has more columns.
 SIMILAR  [5, item, k, candidates | nil, exclude | nil, version]            -> like RANK
+IMPORT_RECORDS  [6, first]  -> [number of all records, [[key of the source, record], ...]]
+IMPORT_COUNTS   [7, first]  -> [number of all counts, [[key of the source, recorded rows | nil], ...]]
 """
 
 import operator
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
+from hashlib import sha256
 from typing import Any, Final
 
 import msgpack
@@ -59,6 +62,11 @@ class QueryKind(IntEnum):
     IMPORTED = 3
     ROWS = 4
     SIMILAR = 5
+    IMPORT_RECORDS = 6
+    IMPORT_COUNTS = 7
+
+
+_LISTINGS: Final = frozenset({QueryKind.IMPORT_RECORDS, QueryKind.IMPORT_COUNTS})
 
 
 @dataclass(slots=True)
@@ -88,6 +96,14 @@ class ImportProgress:
     """A decoded IMPORTED query."""
 
     source: str
+
+
+@dataclass(slots=True)
+class ImportListing:
+    """A decoded IMPORT_RECORDS or IMPORT_COUNTS query."""
+
+    kind: QueryKind
+    first: int
 
 
 @dataclass(slots=True)
@@ -198,6 +214,24 @@ def imported(source: str) -> bytes:
     return _pack((int(QueryKind.IMPORTED), source))
 
 
+def import_records(first: int = 0) -> bytes:
+    """Return an IMPORT_RECORDS query: what NOTE_IMPORT commands have stored, from record number `first` on. An answer has as many
+    records as fit; ask again for the others. Each names its source by `source_key`."""
+    return _pack((int(QueryKind.IMPORT_RECORDS), first))
+
+
+def import_counts(first: int = 0) -> bytes:
+    """Return an IMPORT_COUNTS query: how many rows are recorded of each source, the oldest source first. It is answered in parts,
+    like `import_records`. A count is None if a reset has undone the whole import. A source that model 3 has continued after an
+    earlier model is listed twice, and its last count that is not None applies."""
+    return _pack((int(QueryKind.IMPORT_COUNTS), first))
+
+
+def source_key(source: str) -> str:
+    """Return the short text id by which the state knows a source, whose name may be long, or no valid id."""
+    return "#" + sha256(source.encode()).hexdigest()[:32]
+
+
 def rows(table: str, version: str = SERVING, first: int = 0, *, details: bool = False) -> bytes:
     """Return a ROWS query: the rows of the table `users` or `items` in a version of the model, from row number `first` on. An
     answer has as many rows as fit; ask again for the others. `node.ranking.answering.rows.decode_rows` decodes it.
@@ -232,18 +266,20 @@ def decode_stats(answer: bytes) -> dict[str, Any]:
     return table
 
 
-def decode_query(query: bytes) -> Rank | ImportProgress | Rows | None:
+def decode_query(query: bytes) -> Rank | ImportProgress | ImportListing | Rows | None:
     """Return a decoded query, or None for STATS. Raises QueryError if the query is malformed."""
     try:
         fields = unpack_arrays(query, 4)
     except Exception as error:  # msgpack raises many types of exceptions
         raise QueryError("a ranking query must be one msgpack value; these bytes are not") from error
     if type(fields) is not list or not fields or type(fields[0]) is not int:
-        raise QueryError("a ranking query is [kind, ...] with kind from 1 (RANK) to 5 (SIMILAR)")
+        raise QueryError("a ranking query is [kind, ...] with kind from 1 (RANK) to 7 (IMPORT_COUNTS)")
     if fields == [QueryKind.STATS]:
         return None
     if fields[0] == QueryKind.IMPORTED and len(fields) == 2 and type(fields[1]) is str:
         return ImportProgress(fields[1])
+    if fields[0] in _LISTINGS and len(fields) == 2 and type(fields[1]) is int and fields[1] >= 0:
+        return ImportListing(QueryKind(fields[0]), fields[1])
     if fields[0] == QueryKind.ROWS and list(map(type, fields[1:])) in ([str, str, int], [str, str, int, bool]):
         return Rows(*fields[1:])
     similar_to = None
@@ -256,7 +292,7 @@ def decode_query(query: bytes) -> Rank | ImportProgress | Rows | None:
     if fields[0] != QueryKind.RANK or len(fields) not in (7, 8, 10, 12, 13):
         raise QueryError(
             "a ranking query is [1, user, k, candidates, exclude seen, version, strict], [2],"
-            " [3, source], [4, table, version, first row] or [5, item, k, candidates, exclude, version]"
+            " [3, source], [4, table, version, first row], [5, item, k, candidates, exclude, version], [6, first] or [7, first]"
         )
     _, user, k, candidates, exclude_seen, version, strict = fields[:7]
     fallback = fields[7] if len(fields) > 7 else True

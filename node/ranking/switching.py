@@ -9,7 +9,7 @@ import msgpack
 
 from node.protocol import NOT_ALL_UPGRADED
 from node.ranking import commands
-from node.ranking.commands import FIRST_FORGETTING_KEY, FIRST_RULES_KEY, RULES_KEY
+from node.ranking.commands import FIRST_FORGETTING_KEY, FIRST_RULES_KEY, FORMAT_KEY, FORMAT_OF_RECORDS, RULES_KEY
 from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, MODEL, RULES, STEADY_FORGETTING, ModelSettings, RankingSettings
 
 MODEL_1_FORMAT: Final = 2
@@ -26,6 +26,7 @@ MODEL_KEY: Final = "model"
 NEEDS_MODEL_2: Final = "this needs model 2 or later, and the cluster has model 1; `configure model=3` switches it"
 
 _LAST_KIND_OF_MODEL_1: Final = int(commands.Kind.IMPORT)
+_LAST_KIND_OF_MODEL_2: Final = int(commands.Kind.RESET)
 _DELTA: Final = int(commands.Kind.DELTA)
 _CONFIGURE: Final = int(commands.Kind.CONFIGURE)
 
@@ -44,8 +45,12 @@ def format_of(command: bytes, settings: RankingSettings) -> int:
             return FORMAT_OF_MODEL[3]
     if kind <= _LAST_KIND_OF_MODEL_1:
         return MODEL_1_FORMAT
+    if kind > _LAST_KIND_OF_MODEL_2:
+        return FORMAT_OF_RECORDS
     if kind == _CONFIGURE:
         _, model, names, values, _ = msgpack.unpackb(command)
+        if FORMAT_KEY in names:
+            return FORMAT_OF_RECORDS
         for name, value in zip(names, values, strict=True):
             if name in (FORGETTING_KEY, FIRST_FORGETTING_KEY):
                 return FORMAT_OF_STEADY_FORGETTING if value == STEADY_FORGETTING else FORMAT_OF_FORGETTING
@@ -84,13 +89,14 @@ def split_rules(table: Mapping[str, Any], model: int, default: int) -> tuple[int
 
 def of_new_cluster(table: Mapping[str, Any]) -> dict[str, Any]:
     """Return the table of settings for the configuration files of a new cluster, which gets the newest model and rules unless
-    `table` names others. Unless it names the rules, the default of `forgetting` is 2. Raises ValueError if the model or the rules
-    do not exist."""
+    `table` names others. Unless it names the rules, the default of `forgetting` is 2, and that of `format` is 9. Raises
+    ValueError if the model or the rules do not exist."""
     model, settings = split_model(table, MODEL)
     rules, settings = split_rules(settings, model, RULES)
-    # A table that names the rules may be that of an existing cluster, which must keep its value of `forgetting`.
+    # A table that names the rules may be that of an existing cluster, which must keep its first command.
     if rules == RULES and RULES_KEY not in table:
         settings.setdefault(FORGETTING_KEY, STEADY_FORGETTING)
+        settings.setdefault(FORMAT_KEY, FORMAT_OF_RECORDS)
     if _is_zero(settings.get(FORGETTING_KEY)):
         del settings[FORGETTING_KEY]  # a file without the key means the same, as does one without `rules=1`
     return {MODEL_KEY: model, **({RULES_KEY: rules} if rules > 1 else {}), **settings}
@@ -107,7 +113,10 @@ def first_command(table: Mapping[str, Any]) -> bytes:
     # A stored configuration that names no rules has the rules 1, and must always give the same command.
     rules, settings = split_rules(settings, model, 1)
     if model > 1:
-        return commands.configure(ModelSettings().changed(settings), model=model, rules=rules)
+        format = settings.pop(FORMAT_KEY, None)
+        if format is not None and (type(format) is not int or format != FORMAT_OF_RECORDS):
+            raise ValueError(f"{FORMAT_KEY} must be {FORMAT_OF_RECORDS}, or be left out; not {reprlib.repr(format)}")
+        return commands.configure(ModelSettings().changed(settings), model=model, rules=rules, format=format)
     if settings:
         raise ValueError(f"the settings of model 1 cannot be changed; leave out {MODEL_KEY}=1, or the other settings")
     return b""

@@ -771,6 +771,8 @@ class Replica:
             }
         if state.abilities.formats is not None and not state.witness:
             fields["command_format"] = self.writes.formats.needed()
+        if state.abilities.models is not None and not state.witness and not self.writes.formats.founding:
+            fields["model_format"] = state.abilities.models.model_format
         if (erasure := self.erasure.status()) is not None:
             fields["erasure"] = erasure
         if core.facts:

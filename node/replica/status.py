@@ -74,6 +74,8 @@ class OptionalFields(TypedDict, total=False):
     """Absent if no user was ever forgotten. Nodes of 0.8.0 do not say, and do not erase."""
     command_format: int
     """The format of commands that the state needs (`node.machine.HasFormats`). Witnesses and nodes of 0.8.0 do not say."""
+    model_format: int
+    """The oldest format that has the state's model (`node.machine.HasModels`). A new cluster says it after its first command."""
 
 
 class StatusFields(OptionalFields):

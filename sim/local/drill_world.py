@@ -14,6 +14,8 @@ from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
 from node.io.file_lookup import exists, is_dir
+from node.ranking.commands import RULES_KEY
+from node.ranking.settings import FORGETTING_KEY, RULES, STEADY_FORGETTING
 from sim.check.audit.folders import Snapshot
 from sim.check.audit.live import copy_of_snapshot
 from sim.check.records import WorldRecord
@@ -187,6 +189,9 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
     command = None if before is None else node_command(before)
     shape = scenario.cluster
     settings: dict[str, Mapping[str, Any]] = {"timing": shape.timing, "storage": shape.storage, "serving": serving_of(scenario)}
+    if before is not None and scenario.workload.machine == "ranking":
+        # A table that names the rules gets no `format`, which the nodes of 0.8.0 would refuse.
+        settings["ranking"] = {RULES_KEY: RULES, FORGETTING_KEY: STEADY_FORGETTING}
     made = layout.create(
         folder / "cluster", shape.nodes, shape.domains, scenario.workload.machine,
         settings=settings, network=links,

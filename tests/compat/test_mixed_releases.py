@@ -41,6 +41,8 @@ class Mixed(LocalCluster):
     """A cluster whose nodes all begin with the release."""
 
     def __init__(self, folder, released, wait=240, **options):
+        if options.get("machine", "ranking") == "ranking":
+            options.setdefault("settings", {"ranking": {"model": 3, "rules": 3, "forgetting": 2}})  # as the release writes them
         super().__init__(folder / "c", **options)
         self.programs = folder
         made = self.init()

@@ -37,12 +37,16 @@ _OF_MESSAGES: Final[dict[type, Rights]] = {
     **dict.fromkeys((OpenSession, SignedOpen, Introduce), Rights.APPLICATION),
 }
 _OF_COMMANDS: Final[dict[int, Rights]] = dict.fromkeys(
-    (Kind.OBSERVE, Kind.OBSERVE_SIGNED, Kind.IMPORT, Kind.IMPORT_SIGNED, Kind.UPSERT, Kind.HIDE, Kind.DELETE, Kind.FORGET),
+    (
+        *(Kind.OBSERVE, Kind.OBSERVE_SIGNED, Kind.IMPORT, Kind.IMPORT_SIGNED, Kind.NOTE_IMPORT),
+        *(Kind.UPSERT, Kind.RETITLE, Kind.HIDE, Kind.DELETE, Kind.FORGET),
+    ),
     Rights.APPLICATION,
 )
 _OF_QUERIES: Final[dict[int, Rights]] = {
     QueryKind.STATS: Rights.MONITORING,
-    **dict.fromkeys((QueryKind.RANK, QueryKind.SIMILAR, QueryKind.IMPORTED), Rights.APPLICATION),
+    **dict.fromkeys((QueryKind.RANK, QueryKind.SIMILAR), Rights.APPLICATION),
+    **dict.fromkeys((QueryKind.IMPORTED, QueryKind.IMPORT_RECORDS, QueryKind.IMPORT_COUNTS), Rights.APPLICATION),
 }
 """Whatever these three tables lack needs an operator, so a new message, command or query is closed to others at first."""
 

@@ -107,6 +107,13 @@ class Admission:
             if going[ITEMS]:
                 self.remove_items(going[ITEMS])
 
+    def make_room_for_bytes(self, more: int) -> bytes | None:
+        """Let ids expire if the state needs that to store `more` bytes. Returns the result FULL if it cannot store them."""
+        full = self.too_large(more, can_expire=True)
+        if full is None:
+            self._make_room(_need([], [], more), user_slots=[], item_slots=[])
+        return full
+
     def slots_to_write(self, kind: str, ids: list[Id], more: int = 0) -> tuple[list[int], int] | bytes:
         """Return the slots of some users or items, and how many of them are new. Return the result FULL if there is no room for
         these, and for `more` bytes."""

@@ -4,9 +4,9 @@ The counts are part of a published version. A reset undoes what the model has le
 back, and these rows can be imported again."""
 
 from collections.abc import Callable, Iterable
-from hashlib import sha256
 from typing import Final
 
+from node.ranking.queries import source_key
 from node.ranking.tables.lists import FrozenList, IdList, TextList
 
 SOURCE_BYTES: Final = 200
@@ -20,24 +20,34 @@ class ImportCounts:
     def __init__(self) -> None:
         self._sources = IdList()
         self._counts = TextList()
-        """In decimal digits, in the row of their source. Empty if the live version has none of its rows."""
+        """In decimal digits, in the row of their source. Empty if the live version has no command of it."""
         self._published: dict[str, FrozenList] = {}
         """By the name of the version. Those of earlier models are missing."""
 
     def __contains__(self, source: str) -> bool:
         """Return whether a source has taken its room in the state."""
-        return _key(source) in self._sources
+        return source_key(source) in self._sources
+
+    def __len__(self) -> int:
+        return self._sources.rows
+
+    def between(self, start: int, stop: int) -> list[tuple[str, int | None]]:
+        """Return the key and the live count of the sources from `start` up to `stop` - 1, as far as they exist. The count is None
+        if a reset has gone back to before the source's first command."""
+        start, stop = min(start, len(self)), min(stop, len(self))
+        keys, counts = self._sources.between(start, stop), self._counts.texts.between(start, stop)
+        return [(key, int(count) if count else None) for key, count in zip(keys, counts, strict=True)]
 
     def size(self) -> int:
         """Return the approximate bytes of memory."""
         return SOURCE_BYTES * self._sources.rows
 
     def get(self, source: str) -> int:
-        row = self._sources.row_of(_key(source))
+        row = self._sources.row_of(source_key(source))
         return 0 if row is None else int(self._counts.texts[row] or 0)
 
     def put(self, source: str, count: int) -> None:
-        key = _key(source)
+        key = source_key(source)
         row = self._sources.row_of(key)
         if row is None:
             row = self._sources.rows
@@ -69,11 +79,6 @@ class ImportCounts:
         for place, version in enumerate(versions, 1):
             counts._published[version] = _checked(read(f"{place}.import_count")).freeze()
         return counts
-
-
-def _key(source: str) -> str:
-    """Return a short text id for a source, whose name may be long, or no valid id."""
-    return "#" + sha256(source.encode()).hexdigest()[:32]
 
 
 def _checked(counts: TextList) -> TextList:

@@ -25,7 +25,10 @@ and its settings must equal the machine's. Each later format adds to the one bef
   manifest include the others, which are zero, except that their ids are -1 and `hidden` is 2.
 - Format 6 adds the setting `forgetting`, its columns, and its keys of `extra`. A version that was published earlier lacks
   them.
-- Format 7 adds the keys of `extra` that limit the drift (`node.ranking.model.forgetting`)."""
+- Format 7 adds the keys of `extra` that limit the drift (`node.ranking.model.forgetting`).
+
+Format 8 is any of these, whose number is under the key `model_format`, with the list `import_record`
+(`node.ranking.model.import_records`)."""
 
 import reprlib
 from bisect import bisect_right
@@ -45,7 +48,7 @@ from node.ranking.arithmetic import layout
 from node.ranking.arithmetic.layout import PAGE_ITEMS, SLOT, Int64s
 from node.ranking.commands import LIVE
 from node.ranking.ids import FIRST_TEXT
-from node.ranking.model import deletions, forgetting
+from node.ranking.model import deletions, forgetting, import_records
 from node.ranking.model.columns import (
     BIRTHS,
     BY_NAME,
@@ -63,6 +66,7 @@ from node.ranking.model.columns import (
 )
 from node.ranking.model.digests import Gradual
 from node.ranking.model.import_counts import ImportCounts
+from node.ranking.model.import_records import ImportRecords
 from node.ranking.model.state import FIRST_UNKNOWN, MODEL_KEY, NEXT_DELETED, Image, State
 from node.ranking.model.versions import PublishedVersion, Version
 from node.ranking.settings import MODEL, RULES, ModelSettings, RankingSettings
@@ -70,10 +74,12 @@ from node.ranking.tables.lists import IdList, TextList
 from node.ranking.tables.slots import Slots, Texts, Titles
 from node.ranking.tables.store import Array, FrozenColumn, Values, as_bytes, row_bytes, with_room, zeros
 
-FORMAT: Final = 7
+FORMAT: Final = 8
 CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a chunk."""
 
+_WITH_RECORDS: Final = 8
+"""The format of a state that has records of imports, whatever its model."""
 _PARTS_AT_ONCE: Final = 512
 """How much of a digest is hashed between two calls of `rest`."""
 _ROWS_AT_ONCE: Final = 4096
@@ -123,6 +129,8 @@ def write(image: Image) -> Sequence[bytes]:
     if image.model > 1:
         extras = [image.extra, *(version.extra for version in image.versions.values())]
         head |= {"extra": [None if extra is None else dict(sorted(extra.items())) for extra in extras], "pool": image.pool}
+    if import_records.NAME in image.lists:
+        head |= {"format": _WITH_RECORDS, "model_format": head["format"]}
     manifest: bytes = msgpack.packb(head)
     body: list[FrozenColumn | _SomeRows] = []
     for name, array in arrays.items():
@@ -212,13 +220,17 @@ def read(chunks: Sequence[bytes], settings: RankingSettings) -> State:
 
 
 def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSettings) -> State:
-    if manifest["format"] == 1:
+    has_records = manifest["format"] == _WITH_RECORDS
+    model_format = manifest["model_format" if has_records else "format"]
+    if model_format not in range(1, _WITH_RECORDS):
+        raise ValueError(f"the ranking snapshot has the model_format {reprlib.repr(model_format)}")
+    if model_format == 1:
         for name, value in settings.to_table().items():
             found = manifest["settings"].get(name)
             if found != value:
                 raise ValueError(f"the ranking snapshot was made with {name} = {reprlib.repr(found)}; this machine has {value!r}")
-    model = min(manifest["format"], MODEL)
-    rules = min(manifest["format"] - model + 1, RULES)  # the reverse of `_format`
+    model = min(model_format, MODEL)
+    rules = min(model_format - model + 1, RULES)  # the reverse of `_format`
     state = State(settings if model == 1 else ModelSettings(**manifest["settings"]), model, rules)
     arrays, rooms = _arrays(manifest["arrays"], chunks)
     if not manifest["versions"] or manifest["versions"][0][0] != LIVE:
@@ -251,9 +263,11 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     if state.model > 2:
         state.deleted_ids, state.hidden_ids = IdList(_list(arrays, "deleted_id")), IdList(_list(arrays, "hidden_id"))
         state.import_counts = ImportCounts.restored(partial(_list, arrays), state.versions)
-    if manifest["format"] != _format(model, state.rules, state.settings, state.extra):
+    if has_records:
+        state.import_records = ImportRecords(_list(arrays, import_records.NAME))
+    if model_format != _format(model, state.rules, state.settings, state.extra):
         found = f"the rules {reprlib.repr(state.rules)} and {'the' if state.can_forget else 'no'} setting forgetting"
-        raise ValueError(f"the ranking snapshot has the format {manifest['format']}, but {found}")
+        raise ValueError(f"the ranking snapshot has the format {model_format}, but {found}")
     state.keep_settings()
     if state.rules >= 3:
         _check_turnover(state)

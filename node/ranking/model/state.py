@@ -17,7 +17,7 @@ from node.ranking.arithmetic.layout import BLOCK, LAST_PAGE, PAGE_ITEMS, SLOT, I
 from node.ranking.commands import LIVE, RULES_KEY
 from node.ranking.compiling import compiled
 from node.ranking.ids import FIRST_TEXT, Id
-from node.ranking.model import deletions, digests, regulars
+from node.ranking.model import deletions, digests, import_records, regulars
 from node.ranking.model.columns import (
     BIRTHS,
     BLOCK_ROWS,
@@ -36,6 +36,7 @@ from node.ranking.model.columns import (
 )
 from node.ranking.model.digests import BlockHashes, FrozenTable, Gradual, Steps
 from node.ranking.model.import_counts import ImportCounts
+from node.ranking.model.import_records import ImportRecords
 from node.ranking.model.versions import FrozenVersion, PublishedVersion, Version
 from node.ranking.settings import OF_A_VERSION, ModelSettings, RankingSettings
 from node.ranking.tables.lists import FrozenList, IdList
@@ -94,6 +95,8 @@ class Image:
         if self.model > 2:
             self.lists = {"deleted_id": state.deleted_ids.freeze(), "hidden_id": state.hidden_ids.freeze()}
             self.lists |= state.import_counts.freeze(state.versions)
+        if state.import_records is not None:
+            self.lists[import_records.NAME] = state.import_records.freeze()
         self.pool: list[int] = state.pool[: layout.MAX_PAGE].tolist()
         self.versions = {name: FrozenVersion(version, whole) for name, version in state.versions.items()}
         self.titles = state.titles.copy()
@@ -128,9 +131,9 @@ class Image:
         ]
         if self.model > 1:
             small += [self.imports, sorted(self.extra.items()), self.pool]
-            small += [(one.rows, one.digest) for one in self.lists.values()]
         elif self.imports:  # left out if there are none, so that the digests in older snapshots stay valid
             small.append(self.imports)
+        small += [(one.rows, one.digest) for one in self.lists.values()]
         return digests.combine(self.model, small, tables)
 
 
@@ -155,6 +158,8 @@ class State:
         """Source of an import -> how many of its rows models 1 and 2 have recorded."""
         self.import_counts = ImportCounts()
         """The counts that model 3 has changed since."""
+        self.import_records: ImportRecords | None = None
+        """None until the state uses the format of commands that has them."""
         self.import_bytes = 0
         """Bytes of the names of imports in UTF-8."""
         self.counters: Int64s = np.zeros(layout.COUNTERS_SIZE, np.int64)
@@ -347,9 +352,11 @@ class State:
         return rows + self.size_of_texts() + sum([version.size() for version in self.versions.values()])
 
     def size_of_texts(self) -> int:
-        """Return the part of `size` that is not in rows or versions: titles, ids and the counts of imports."""
+        """Return the part of `size` that is not in rows or versions: titles, ids, and the counts and records of imports."""
         texts = self.titles.size + self.user_texts.size + self.item_texts.size + self.import_bytes
         lists = self.deleted_ids.size() + self.hidden_ids.size() + self.import_counts.size() if self.model > 2 else 0
+        if self.import_records is not None:
+            lists += self.import_records.size()
         return texts + lists + self.tables[DELETIONS].rows * deletions.KEY_BYTES
 
     def limit(self, most: int) -> None:
@@ -564,6 +571,12 @@ class State:
     def imported(self, source: str) -> int:
         """Return how many rows of a source are recorded."""
         return self.import_counts.get(source) or self.imports.get(source, 0)
+
+    def use_records(self) -> ImportRecords:
+        """Put the format of commands to use that has records of imports, and return these."""
+        if self.import_records is None:
+            self.import_records = ImportRecords()
+        return self.import_records
 
     def count_import(self, source: str, rows: int) -> None:
         """Note that `rows` rows of a source have been recorded in total."""

@@ -85,7 +85,11 @@ class IdList:
 
     def texts(self) -> list[str]:
         """Return the id in each row as a text, which is empty if the row is."""
-        return self._list.texts.between(0, self.rows)
+        return self.between(0, self.rows)
+
+    def between(self, start: int, stop: int) -> list[str]:
+        """Like `texts`, for the rows from `start` up to `stop` - 1."""
+        return self._list.texts.between(start, stop)
 
     def row_of(self, identity: Id) -> int | None:
         return self._row_of.get(identity)

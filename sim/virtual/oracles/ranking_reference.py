@@ -4,6 +4,7 @@ versions and imports exist. It decodes commands, results and answers itself, and
 from collections import Counter
 from dataclasses import dataclass
 from functools import partial
+from hashlib import sha256
 from typing import Any, Final
 
 import msgpack
@@ -16,7 +17,8 @@ type Rows = dict[Id, tuple[bytes, ...]]
 
 OBSERVE, DELTA, PUBLISH, ROLLBACK, FREEZE, UNFREEZE, UPSERT, IMPORT = range(1, 9)
 CONFIGURE, OBSERVE_SIGNED, IMPORT_SIGNED, HIDE, DELETE, FORGET, SET, RESET = range(9, 17)
-RANK, STATS, IMPORTED, ROWS, SIMILAR = range(1, 6)
+NOTE_IMPORT, RETITLE = 17, 18
+RANK, STATS, IMPORTED, ROWS, SIMILAR, IMPORT_RECORDS, IMPORT_COUNTS = range(1, 8)
 OK, FULL, FAILED = 0, 5, 6
 UNKNOWN_SCORE: Final = -(1 << 62)
 REACH: Final = 8
@@ -77,6 +79,10 @@ def _rank_query(fields: list[Any]) -> RankQuery:
     )  # fmt: skip
 
 
+def _key_of(source: str) -> str:
+    return "#" + sha256(source.encode()).hexdigest()[:32]
+
+
 def source_of(answer: bytes) -> str:
     """Returns `popularity` or `static` for a ranking with that source, and `model` for every other answer."""
     for source in ("popularity", "static"):
@@ -129,6 +135,8 @@ class Reference:
         """File -> how many of its rows are recorded."""
         self.imports_after_reset: dict[str, dict[str, int]] = {}
         """Version -> the counts to which a reset of model 3 goes back: those at the PUBLISH, but at least those at the switch."""
+        self.import_records: list[list[Any]] = []
+        """The key of its source, and the bytes, of each record. No run has more than one answer holds."""
         self.recorded = 0
         self.learned = 0
         """The interactions that were neither recorded while frozen nor undone. `import --again` relies on this number."""
@@ -159,6 +167,10 @@ class Reference:
             self._record(*command[1:4])
         elif kind in (IMPORT, IMPORT_SIGNED):
             self._import(command, result)
+        elif kind == NOTE_IMPORT:
+            self._note_import(*command[1:4])
+        elif kind == RETITLE:
+            self._retitle(*command[1:4])
         elif kind == PUBLISH:
             self._publish(command[1], result[2], live)
         elif kind in (ROLLBACK, RESET):
@@ -247,6 +259,17 @@ class Reference:
             self._record(users, items, values)
             self.imports[source] = reached + new
 
+    def _note_import(self, source: str, record: bytes, expected: int) -> None:
+        self.expect(IMPORTS, "records before one that is accepted", expected, len(self.import_records))
+        self.import_records.append([_key_of(source), record])
+        self.imports.setdefault(source, 0)
+
+    def _retitle(self, items: list[Id], titles: list[str], replaces: bool) -> None:
+        named = [(item, title) for item, title in zip(items, titles, strict=True) if self.titles.get(item, title) != title]
+        changed = [(item, title) for item, title in named if replaces or not self.titles[item]]
+        self._create("items", [item for item, _ in changed])
+        self.titles.update(changed)
+
     def _publish(self, name: str, dropped: str | None, live: dict[str, Rows]) -> None:
         self.expect(VERSIONS, f"{name} is published again while it exists", name in self.versions, False)
         self.expect(VERSIONS, f"the serving version {self.serving} is dropped", dropped == self.serving, False)
@@ -306,6 +329,11 @@ class Reference:
             self._judge_stats(answer)
         elif kind == IMPORTED:
             self.expect(IMPORTS, f"recorded rows of {query[1]}", answer, self.imports.get(query[1], 0))
+        elif kind == IMPORT_RECORDS:
+            self.expect(IMPORTS, "records of imports", answer, [len(self.import_records), self.import_records])
+        elif kind == IMPORT_COUNTS:
+            counts = {key: count for key, count in answer[1] if count is not None}
+            self.expect(IMPORTS, "counts of imports", counts, {_key_of(source): rows for source, rows in self.imports.items()})
         elif kind == ROWS:
             self._judge_rows(query, answer)
         else:

@@ -61,6 +61,8 @@ class ShopWorkload:
             self._set,
             self._delete,
             self._forget,
+            self._note_import,
+            self._retitle,
         ]
 
     def sizes(self, variant: str) -> None:
@@ -122,6 +124,10 @@ class ShopWorkload:
         values = [_VALUES[row % len(_VALUES)] for row in rows] if source == SOURCES[-1] else None
         return commands.import_rows(source, first, users, items, values)
 
+    def _note_import(self) -> bytes:
+        """The clients guess the number of records, so most of these commands are refused."""
+        return commands.note_import(pick(self._rng, SOURCES), b"\0 about a file", below(self._rng, 3))
+
     def _expected(self) -> str | None:
         return pick(self._rng, (None, None, None, None, commands.LIVE, self._version))
 
@@ -161,6 +167,11 @@ class ShopWorkload:
         titles = (None, "", "Tea", "Crème brûlée")
         return commands.upsert_items([(item, pick(rng, (None, -9999, 70_000)), pick(rng, titles)) for item in self._items(8)])
 
+    def _retitle(self) -> bytes:
+        items = self._items(8)
+        titles = [pick(self._rng, ("", "Tea", "Scone")) for _ in items]
+        return commands.retitle(items, titles, replace=self._rng.random() < 0.5)
+
     def _factors(self, width: int) -> tuple[str, list[Id], list[list[int]]]:
         """Returns a table, the id of one of its rows, and factors for that."""
         table = pick(self._rng, _TABLES)
@@ -194,8 +205,10 @@ class ShopWorkload:
         version = pick(rng, (commands.SERVING, commands.SERVING, commands.SERVING, commands.LIVE, self._version))
         if draw < 0.42:
             return queries.stats()
-        if draw < 0.47:
+        if draw < 0.45:
             return queries.imported(pick(rng, SOURCES))
+        if draw < 0.48:
+            return pick(rng, (queries.import_records(), queries.import_counts()))
         if draw < 0.57:
             return queries.rows(pick(rng, ("users", "items")), version, details=rng.random() < 0.5)
         candidates = list(dict.fromkeys([*self._items(20), pick(rng, NEVER_USED)])) if rng.random() < 0.5 else None

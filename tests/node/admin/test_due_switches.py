@@ -28,7 +28,7 @@ def ranking(**settings):
     machine = RankingMachine()
     if command := switching.first_command(settings):
         machine.apply([command])
-    return {"machine": "ranking", "hash": "blake3", "command_format": machine.format_in_use}
+    return {"machine": "ranking", "hash": "blake3", "model_format": machine.model_format}
 
 
 @pytest.mark.parametrize(
@@ -45,12 +45,12 @@ def test_no_value_of_forgetting_is_out_of_date(forgetting):
 
 
 def test_the_formats_of_a_users_machine_say_nothing_about_the_model():
-    assert due({"machine": "mine:Machine", "command_format": 1}) == {}
+    assert due({"machine": "mine:Machine", "model_format": 1}) == {}
 
 
 def test_one_node_that_lags_or_lies_changes_nothing():
     old, new = ranking(model=1), ranking(rules=3)
-    nonsense = {"machine": "ranking", "command_format": "1", "facts": [], "hash": {}}
+    nonsense = {"machine": "ranking", "model_format": "1", "facts": [], "hash": {}}
 
     assert due(old, new, new, nonsense) == {}
     assert list(due(old, old, new, nonsense)) == ["model"]

@@ -76,7 +76,7 @@ def test_a_snapshot_restores_titles_versions_and_flags() -> None:
         ([], "no chunks"),
         ([b"\xc1"], "not msgpack"),
         ([msgpack.packb([1])], "not a map"),
-        (changed(lambda m: m.update(format=8)), "format version 8"),
+        (changed(lambda m: m.update(format=9)), "format version 9"),
         (changed(lambda m: m["settings"].update(factors=8)), "factors = 8; this machine has 4"),
         (changed(lambda m: m.pop("serving")), "is malformed"),
         (changed(lambda m: m.update(serving="z")), "names 'z' as the serving version"),

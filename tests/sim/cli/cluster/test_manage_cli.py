@@ -227,4 +227,4 @@ def test_deployed_nodes_begin_with_model_3(tmp_path, platform):
     assert "max_users" in cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=0", code=2).stderr
     cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=9")
     config, _ = config_file.load(next(cli.folder.glob("nodes/*/config.toml")), check_files=False)
-    assert config.ranking == {"model": 3, "rules": 3, "forgetting": 2, "max_users": 9}
+    assert config.ranking == {"model": 3, "rules": 3, "forgetting": 2, "format": 9, "max_users": 9}

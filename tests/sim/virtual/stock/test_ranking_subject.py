@@ -15,7 +15,7 @@ def test_the_workload_switches_the_model_and_then_succeeds_with_the_commands_of_
     commands = [workload.command(1, seq) for seq in range(1, 500)]
     results = map(decode_result, RankingMachine().apply(commands))
     succeeded = {command[1] for command, result in zip(commands, results, strict=True) if result.ok}
-    assert succeeded >= {kind for kind in Kind if kind >= Kind.CONFIGURE} - {Kind.IMPORT_SIGNED}
+    assert succeeded >= {kind for kind in Kind if Kind.CONFIGURE <= kind <= Kind.RESET} - {Kind.IMPORT_SIGNED}
 
 
 @pytest.mark.medium
