@@ -51,5 +51,12 @@ def markdown_code(text: str) -> str:
 
 
 def spreadsheet(text: str) -> str:
-    """Returns a cell of a CSV file. If a spreadsheet would take it as a formula, it gets an apostrophe in front. Numbers stay."""
-    return "'" + text if _FORMULA.match(text) and not _NUMBER.fullmatch(text) else text
+    """Returns a cell of a CSV file. If a spreadsheet would take it as a formula, it gets an apostrophe in front. Numbers stay.
+    A formula that has apostrophes in front already gets one more, so that `from_spreadsheet` can tell the two apart."""
+    bare = text.lstrip("'")
+    return "'" + text if _FORMULA.match(bare) and not _NUMBER.fullmatch(bare) else text
+
+
+def from_spreadsheet(cell: str) -> str:
+    """The reverse of `spreadsheet`."""
+    return cell[1:] if cell and spreadsheet(cell[1:]) == cell else cell

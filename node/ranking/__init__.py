@@ -12,7 +12,7 @@ need only these modules:
 
 The packages do the machine's work. Each imports only packages below it:
 
-    learning/      how an interaction gets into the model
+    learning/      how an interaction, or a count of an exported model, gets into the model
     answering/     rankings, rows for an export, and the list of imports
     removal/       how users and items are deleted or expire, and how their rows are used again
     model/         the replicated state, its published versions, its snapshots and digests

@@ -33,6 +33,11 @@ names `format` with the value 9, directly behind the required settings.
     NOTE_IMPORT [17, source, record, number of records before it]         the record has 1 .. 2,048 bytes
     RETITLE   [18, items, titles, replace]                                1 .. 256 items
 
+These kinds of format 9 need the rules 3 of model 3:
+
+    INHERIT   [19, interactions, phase]                                   the phase is from 0 to 65,535
+    COUNTS    [20, ids, counts, votes | nil]       1 .. 256 different ids: items with their votes in Q16, or users with nil
+
 A result is [status, *fields]. With a status other than OK there is one field, a text, and the command has changed nothing."""
 
 import operator
@@ -51,7 +56,7 @@ from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, RULES, STEADY_FORG
 FORMAT: Final = 9
 """Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, version 4 model 3,
 version 5 its rules 2, version 6 its rules 3 with the setting `expire`, version 7 the setting `forgetting`, version 8 its
-value 2, and version 9 NOTE_IMPORT and RETITLE."""
+value 2, and version 9 NOTE_IMPORT, RETITLE, INHERIT and COUNTS."""
 FORMAT_OF_RECORDS: Final = 9
 """The format with which the state has records of imports."""
 FORMAT_KEY: Final = "format"
@@ -74,6 +79,13 @@ MAX_SOURCE_BYTES: Final = 256
 MAX_RECORD_BYTES: Final = 2048
 """Maximum bytes of the record of an import."""
 MAX_ROW_NUMBER: Final = 1 << 48
+MAX_COUNT: Final = 1 << 53
+"""Largest absolute value in INHERIT and COUNTS. Up to here, integers are exact in the 64-bit floats of a table."""
+PHASES: Final = 1 << 16
+"""A half-life of recent popularity has so many phases (`node.ranking.model.recent`)."""
+MAX_HIDDEN_IDS: Final = 100_000
+"""In model 3, so many ids can be hidden before their first use. With the rules 2, hidden items that are deleted may exceed this,
+because a deletion must never fail. This limit is part of the log's meaning."""
 MAX_TITLE_BYTES: Final = 512
 """Maximum bytes of a title in UTF-8."""
 LIVE: Final = "live"
@@ -126,6 +138,12 @@ class Kind(IntEnum):
     command fails unless the state has the expected number of records. So two importers cannot both begin the same rows."""
     RETITLE = 18
     """Set the titles of those items that exist. Unlike UPSERT, this brings back no item that was deleted or has expired."""
+    INHERIT = 19
+    """Note how many interactions the model had recorded from whose export this one is loaded. Unless this model has recorded any
+    itself, it also takes that model's phase of recent popularity."""
+    COUNTS = 20
+    """Set the popularity and the recent popularity of items, or the number of interactions of users. Unknown ids are passed over,
+    and so are users who have a count in a model that has recorded interactions."""
 
 
 class Status(IntEnum):
@@ -180,6 +198,8 @@ class Result:
     - SET: number of rows, how many of them are new
     - NOTE_IMPORT: number of all records, 1 if this command has put format 9 to use
     - RETITLE: number of changed titles
+    - INHERIT: nothing
+    - COUNTS: number of ids whose counts were set
     """
 
     status: Status
@@ -390,6 +410,21 @@ def set_factors(table: str, rows: Sequence[Id], values: Sequence[Sequence[int]],
     return _pack(Kind.SET, table, list(rows), [*row for row in values], add)
 
 
+def inherit(interactions: int, phase: int = 0) -> bytes:
+    """Return an INHERIT command. `phase`: the answer of the exported model to `queries.phase`."""
+    return _pack(Kind.INHERIT, interactions, phase)
+
+
+def user_counts(users: Sequence[Id], interactions: Sequence[int]) -> bytes:
+    """Return a COUNTS command for 1 .. 256 users."""
+    return _pack(Kind.COUNTS, list(users), list(interactions), None)
+
+
+def item_counts(items: Sequence[Id], popularity: Sequence[int], votes: Sequence[int]) -> bytes:
+    """Return a COUNTS command for 1 .. 256 items. `votes`: their recent popularity in Q16, as the query ROWS gives it."""
+    return _pack(Kind.COUNTS, list(items), list(popularity), list(votes))
+
+
 def _listed(ids: Sequence[Id]) -> list[Id]:
     """Return ids as a list. A text is one id, not a sequence of letters."""
     return [ids] if isinstance(ids, str) else list(ids)
@@ -438,6 +473,8 @@ _FIELDS: Final[dict[int, int]] = {
     Kind.RESET: 2,
     Kind.NOTE_IMPORT: 3,
     Kind.RETITLE: 3,
+    Kind.INHERIT: 2,
+    Kind.COUNTS: 3,
 }
 _NAMES: Final[dict[int, str]] = {kind: kind.name for kind in Kind}
 """Looking up an enum's member would take a tenth of the time of decoding a small command."""
@@ -500,6 +537,11 @@ def _check(fields: list[Any]) -> None:
         _check_note(fields)
     elif kind == Kind.RETITLE:
         _check_retitle(fields)
+    elif kind == Kind.INHERIT:
+        _check_column(fields[1:2], "the number of interactions", 0, MAX_COUNT, "INHERIT, field")
+        _check_column(fields[2:3], "the phase", 0, PHASES - 1, "INHERIT, field")
+    elif kind == Kind.COUNTS:
+        _check_counts(fields)
 
 
 _REQUIRED_SETTINGS: Final = tuple(ModelSettings().stored_table())
@@ -583,6 +625,23 @@ def _check_retitle(fields: list[Any]) -> None:
     fields[1] = _stored_ids(items, "id", "item")
     for place, title in enumerate(titles):
         _check_title(title, place)
+
+
+def _check_counts(fields: list[Any]) -> None:
+    _, ids, counts, votes = fields
+    if type(ids) is not list or not 1 <= len(ids) <= MAX_ROWS:
+        raise CommandError(f"COUNTS needs a list of 1 to {MAX_ROWS} ids; send several commands for more")
+    fields[1] = _stored_ids(ids, "id", "row")
+    if len(set(fields[1])) < len(ids):
+        raise CommandError("COUNTS names an id twice")
+    for column in (counts,) if votes is None else (counts, votes):
+        if type(column) is not list or len(column) != len(ids):
+            raise CommandError(f"COUNTS needs as many counts, and for items as many votes, as ids ({len(ids)})")
+    if votes is None:
+        _check_column(counts, "the number of interactions", 0, MAX_COUNT, "row")
+    else:
+        _check_column(counts, "popularity", -MAX_COUNT, MAX_COUNT, "row")
+        _check_column(votes, "recent popularity in Q16", 0, MAX_COUNT, "row")
 
 
 def _check_interactions(fields: list[Any], first: int) -> None:

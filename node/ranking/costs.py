@@ -21,7 +21,7 @@ _ORDINARY: Final = frozenset(
 """The first two bytes of nearly all interactions: a short msgpack array, and the kind. These commands need not be decoded."""
 _IMPORTS: Final = frozenset(start for start in _ORDINARY if start[1] in (Kind.IMPORT, Kind.IMPORT_SIGNED))
 
-_ROW: Final = {Kind.DELTA: 4, Kind.SET: 4, Kind.UPSERT: 12, Kind.RETITLE: 12}
+_ROW: Final = {Kind.DELTA: 4, Kind.SET: 4, Kind.UPSERT: 12, Kind.RETITLE: 12, Kind.COUNTS: 4}
 """Kind -> work for each row, for commands that change their rows one by one."""
 _ERASE: Final = 24
 """Work for erasing any rows from one version."""
@@ -77,7 +77,7 @@ def extra_bytes(commands: Sequence[bytes], state: State, block_bytes: int) -> in
 
 def _work(fields: list[Any], state: State) -> int:
     kind = fields[0]
-    if kind in (Kind.UPSERT, Kind.RETITLE):
+    if kind in (Kind.UPSERT, Kind.RETITLE, Kind.COUNTS):
         return _ROW[kind] * len(fields[1])
     if kind in (Kind.DELTA, Kind.SET):
         return _ROW[kind] * len(fields[2])

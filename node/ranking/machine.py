@@ -17,7 +17,7 @@ from node.ranking.answering import ranker
 from node.ranking.answering.fallback import Fallback
 from node.ranking.answering.imports import encode_listing
 from node.ranking.answering.newcomers import Newcomers
-from node.ranking.answering.rows import encode_rows
+from node.ranking.answering.rows import encode_hidden_ids, encode_rows
 from node.ranking.arithmetic import layout
 from node.ranking.arithmetic.layout import LEARNED, LIMIT, ONE, RECORDED
 from node.ranking.commands import (
@@ -27,6 +27,7 @@ from node.ranking.commands import (
     FORMAT_KEY,
     FORMAT_OF_RECORDS,
     LIVE,
+    MAX_HIDDEN_IDS,
     MAX_IMPORTS,
     RULES_KEY,
     SERVING,
@@ -45,7 +46,7 @@ from node.ranking.commands import (
 from node.ranking.compiling import compiled
 from node.ranking.compiling.groups import Group
 from node.ranking.ids import Id
-from node.ranking.learning import runs
+from node.ranking.learning import inherited_counts, runs
 from node.ranking.learning.admission import Admission, unknown
 from node.ranking.learning.learner import FADED_VOTES, VOTES, Learner, VoteCount
 from node.ranking.learning.surge import Surge
@@ -54,10 +55,13 @@ from node.ranking.model.columns import ITEMS, USERS, bytes_of_rows
 from node.ranking.model.state import VACANT, Image, State
 from node.ranking.model.versions import Version
 from node.ranking.queries import (
+    INHERITED_KEY,
     LATER_FORGETTING_KEY,
     LATER_RULES_KEY,
+    HiddenIds,
     ImportListing,
     ImportProgress,
+    Phase,
     Rank,
     Ranking,
     Rows,
@@ -75,9 +79,6 @@ from node.ranking.tables import lists
 
 _ROW_BYTES: Final = 8
 """Bytes of an interaction with integer ids in a command."""
-MAX_HIDDEN_IDS: Final = 100_000
-"""In model 3, so many ids can be hidden before their first use. With the rules 2, hidden items that are deleted may exceed this,
-because a deletion must never fail. This limit is part of the log's meaning."""
 PRODUCTS_A_TURN: Final = 16_000_000
 """Scoring an item takes a product for each factor. With fewer than 16, its other parts take most of the time."""
 KEPT_SHARE: Final = 16
@@ -90,6 +91,7 @@ _NOT_OF_MODEL_1: Final = range(Kind.CONFIGURE + 1, Kind.RESET + 1)
 _INTERACTIONS: Final = frozenset({Kind.OBSERVE, Kind.IMPORT, Kind.OBSERVE_SIGNED, Kind.IMPORT_SIGNED})
 _MALFORMED: Final = encode_result(Status.MALFORMED, "this is no valid command of any kind that model 2 knows")
 """Results are part of the state. With this one, the wording of `check` may change."""
+_NEEDS_RULES_3: Final = encode_result(Status.CONFLICT, "inherited counts need the rules 3 of model 3; nothing was changed")
 _COLUMNS: Final = {Table.USER: "users", Table.ITEM: "items", Table.HISTORY: "history", Table.BIAS: "biases"}
 # Keys of `State.extra`: how often the settings were set, and how many items are hidden.
 _REVISION, _HIDDEN = "revision", "hidden"
@@ -130,6 +132,8 @@ class RankingMachine:
             Kind.RESET: self._rollback,
             Kind.NOTE_IMPORT: self._note_import,
             Kind.RETITLE: self._retitle,
+            Kind.INHERIT: self._inherit,
+            Kind.COUNTS: self._counts,
         }
 
     def _use(self, state: State, present: Turnover | None = None) -> None:
@@ -323,6 +327,23 @@ class RankingMachine:
         slots, new = found
         self._write(table, slots, values, add=add)
         return encode_result(Status.OK, len(rows), new)
+
+    def _inherit(self, fields: list[Any]) -> bytes:
+        _, interactions, phase = fields
+        if self._turnover is None:
+            return _NEEDS_RULES_3
+        self._state.use_records()
+        inherited_counts.begin(self._state, interactions, phase)
+        return encode_result(Status.OK)
+
+    def _counts(self, fields: list[Any]) -> bytes:
+        _, ids, counts, votes = fields
+        if self._turnover is None:
+            return _NEEDS_RULES_3
+        self._state.use_records()
+        if votes is None:
+            return encode_result(Status.OK, inherited_counts.set_users(self._turnover, ids, counts))
+        return encode_result(Status.OK, inherited_counts.set_items(self._turnover, ids, counts, votes))
 
     def _too_wide(self, rows: list[Id], values: list[int]) -> bytes | None:
         """Return the result CONFLICT if there are more values for each row than the model has factors, else None."""
@@ -570,6 +591,11 @@ class RankingMachine:
             return encode_listing(self._state, wanted)
         if isinstance(wanted, Rows):
             return encode_rows(self._state, self._version(wanted.version)[1], wanted.table, wanted.first, wanted.details)
+        if isinstance(wanted, HiddenIds):
+            return encode_hidden_ids(self._state, wanted.stop)
+        if isinstance(wanted, Phase):
+            phase: bytes = msgpack.packb(recent.phase(self._version(wanted.version)[1]))
+            return phase
         (ranking,) = self.rank_each(wanted, (wanted.user,))
         return encode_ranking(ranking)
 
@@ -642,6 +668,8 @@ class RankingMachine:
             later = {RULES_KEY: 2} | {key: state.extra.get(key, 0) // ONE for key in (VOTES, FADED_VOTES)}
         if state.rules >= 3:
             later |= {LATER_RULES_KEY: state.rules} | {key: state.extra.get(key, 0) for key in EXPIRED.values()}
+        if INHERITED_KEY in state.extra:
+            later[INHERITED_KEY] = state.extra[INHERITED_KEY]
         settings = {name: value for name, value in state.settings.stored_table().items() if name != "static"}
         if state.can_forget:
             value = settings.pop(FORGETTING_KEY)  # `queries.decode_stats` says why

@@ -12,6 +12,8 @@ ROWS  [4, table, version, first row]                                       -> ro
 SIMILAR  [5, item, k, candidates | nil, exclude | nil, version]            -> like RANK
 IMPORT_RECORDS  [6, first]  -> [number of all records, [[key of the source, record], ...]]
 IMPORT_COUNTS   [7, first]  -> [number of all counts, [[key of the source, recorded rows | nil], ...]]
+HIDDEN_IDS  [8, stop | nil]  -> [some hidden ids that are no items, as texts; the `stop` of the next query, or 0]
+PHASE  [9, version]          -> the phase of recent popularity
 """
 
 import operator
@@ -44,6 +46,8 @@ LATER_RULES_KEY: Final = "later_rules"
 a BFT cluster must give equal answers during an upgrade."""
 LATER_FORGETTING_KEY: Final = "later_forgetting"
 """The answer to STATS has `forgetting=2` under this key, for the same reason."""
+INHERITED_KEY: Final = "inherited"
+"""After an INHERIT command, the answer to STATS and `State.extra` have its number of interactions under this key."""
 
 MODEL: Final = "model"
 """The answer comes from the learned tables and the user's history."""
@@ -52,8 +56,8 @@ POPULARITY: Final = "popularity"
 learned nothing and DELTA commands have trained nothing for this user, the item of SIMILAR is untrained, or the node is
 overloaded."""
 STATIC: Final = "static"
-"""No interaction has been recorded yet. So the items are in the order of the setting `static` or, if that is empty, in the order
-of their creation."""
+"""No interaction has been recorded or inherited yet. So the items are in the order of the setting `static` or, if that is empty,
+in the order of their creation."""
 
 
 class QueryKind(IntEnum):
@@ -64,6 +68,8 @@ class QueryKind(IntEnum):
     SIMILAR = 5
     IMPORT_RECORDS = 6
     IMPORT_COUNTS = 7
+    HIDDEN_IDS = 8
+    PHASE = 9
 
 
 _LISTINGS: Final = frozenset({QueryKind.IMPORT_RECORDS, QueryKind.IMPORT_COUNTS})
@@ -114,6 +120,20 @@ class Rows:
     version: str
     first: int
     details: bool = False
+
+
+@dataclass(slots=True)
+class HiddenIds:
+    """A decoded HIDDEN_IDS query."""
+
+    stop: int | None
+
+
+@dataclass(slots=True)
+class Phase:
+    """A decoded PHASE query."""
+
+    version: str
 
 
 @dataclass(slots=True)
@@ -240,6 +260,28 @@ def rows(table: str, version: str = SERVING, first: int = 0, *, details: bool = 
     return _pack((int(QueryKind.ROWS), table, version, first, *([True] if details else [])))
 
 
+def hidden_ids(stop: int | None = None) -> bytes:
+    """Return a HIDDEN_IDS query: which ids are hidden although they are no items? An answer has as many as fit, and the `stop`
+    with which to ask for more. An id may occur in several answers."""
+    return _pack((int(QueryKind.HIDDEN_IDS), stop))
+
+
+def decode_hidden_ids(answer: bytes) -> tuple[list[str], int]:
+    """Decode the answer to HIDDEN_IDS: the ids, and the `stop` of the next query. That is 0 in the last answer."""
+    ids, stop = msgpack.unpackb(answer)
+    return ids, stop
+
+
+def phase(version: str = SERVING) -> bytes:
+    """Return a PHASE query: how much of the present half-life of recent popularity has passed in a version, in Q16?"""
+    return _pack((int(QueryKind.PHASE), version))
+
+
+def decode_phase(answer: bytes) -> int:
+    """Decode the answer to PHASE."""
+    return int(msgpack.unpackb(answer))
+
+
 def encode_ranking(ranking: Ranking) -> bytes:
     """Return the answer to RANK."""
     fields = ranking.source, ranking.version, ranking.items, ranking.scores
@@ -266,14 +308,14 @@ def decode_stats(answer: bytes) -> dict[str, Any]:
     return table
 
 
-def decode_query(query: bytes) -> Rank | ImportProgress | ImportListing | Rows | None:
+def decode_query(query: bytes) -> Rank | ImportProgress | ImportListing | Rows | HiddenIds | Phase | None:
     """Return a decoded query, or None for STATS. Raises QueryError if the query is malformed."""
     try:
         fields = unpack_arrays(query, 4)
     except Exception as error:  # msgpack raises many types of exceptions
         raise QueryError("a ranking query must be one msgpack value; these bytes are not") from error
     if type(fields) is not list or not fields or type(fields[0]) is not int:
-        raise QueryError("a ranking query is [kind, ...] with kind from 1 (RANK) to 7 (IMPORT_COUNTS)")
+        raise QueryError("a ranking query is [kind, ...] with kind from 1 (RANK) to 9 (PHASE)")
     if fields == [QueryKind.STATS]:
         return None
     if fields[0] == QueryKind.IMPORTED and len(fields) == 2 and type(fields[1]) is str:
@@ -282,6 +324,12 @@ def decode_query(query: bytes) -> Rank | ImportProgress | ImportListing | Rows |
         return ImportListing(QueryKind(fields[0]), fields[1])
     if fields[0] == QueryKind.ROWS and list(map(type, fields[1:])) in ([str, str, int], [str, str, int, bool]):
         return Rows(*fields[1:])
+    if fields == [QueryKind.HIDDEN_IDS, None]:
+        return HiddenIds(None)
+    if fields[0] == QueryKind.HIDDEN_IDS and len(fields) == 2 and type(fields[1]) is int and fields[1] >= 0:
+        return HiddenIds(fields[1])
+    if fields[0] == QueryKind.PHASE and len(fields) == 2 and type(fields[1]) is str:
+        return Phase(fields[1])
     similar_to = None
     if fields[0] == QueryKind.SIMILAR and len(fields) == 6:
         _, item, k, candidates, exclude, version = fields
@@ -292,7 +340,8 @@ def decode_query(query: bytes) -> Rank | ImportProgress | ImportListing | Rows |
     if fields[0] != QueryKind.RANK or len(fields) not in (7, 8, 10, 12, 13):
         raise QueryError(
             "a ranking query is [1, user, k, candidates, exclude seen, version, strict], [2],"
-            " [3, source], [4, table, version, first row], [5, item, k, candidates, exclude, version], [6, first] or [7, first]"
+            " [3, source], [4, table, version, first row], [5, item, k, candidates, exclude, version], [6, first], [7, first],"
+            " [8, stop] or [9, version]"
         )
     _, user, k, candidates, exclude_seen, version, strict = fields[:7]
     fallback = fields[7] if len(fields) > 7 else True

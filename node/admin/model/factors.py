@@ -1,65 +1,69 @@
-"""Loads factors that were trained elsewhere, or that `export` has written, into the live version of the ranking model."""
+"""Reads and checks a table of factors that were trained elsewhere, or that `export` has written."""
 
+import hashlib
 import re
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
-from itertools import islice
+from itertools import batched
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
 from node import escape
 from node.admin.interactions.reader import Step, title_of
-from node.admin.model.importing import expires
-from node.admin.progress import Watch
+from node.admin.model.export_folder import ITEMS, USERS, read_facts
 from node.admin.tables.cells import EXACT_IDS_ADVICE, BadCell, Ids
 from node.admin.tables.placeholders import may_be_total
 from node.admin.tables.readers import Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
-from node.admin.tables.table_files import CSV, PARQUET
-from node.io.client.feed import Feed
-from node.io.durable_file import is_half_replaced
-from node.io.file_lookup import is_file
 from node.ranking.batches import LARGEST_FACTOR
-from node.ranking.commands import MAX_ROWS
+from node.ranking.commands import MAX_COUNT, MAX_TITLE_BYTES
 from node.ranking.ids import Id
+from node.ranking.settings import ONE
 
-USERS, ITEMS = "users", "items"
 CHUNK_ROWS: Final = 8192
 """Number of rows that are sent without waiting for an answer."""
 _VECTOR: Final = ("factors", "features", "embedding", "vector")
 """Names of a column whose cells are lists. It replaces the numbered columns `u0`... or `v0`..."""
+_COUNTS: Final = {USERS: ("interactions",), ITEMS: ("popularity", "recent_popularity")}
+_TRUTH: Final = {"true": True, "yes": True, "1": True, "1.0": True, "false": False, "no": False, "0": False, "0.0": False}
 
 
-def files_in(folder: Path) -> dict[str, Path]:
-    """Return table -> file for a folder that `export` has written. Raises UnreadableTable if it has no such file."""
-    if is_half_replaced(folder):
-        raise UnreadableTable(f"{folder}: an export to this folder was interrupted, so its tables may not match", "export again")
-    paths = {table: folder / f"{table}.{ending}" for ending in (CSV, PARQUET) for table in (USERS, ITEMS)
-             if is_file(folder / f"{table}.{ending}")}  # fmt: skip
-    if not paths:
-        raise UnreadableTable(
-            f"{folder}: this is no folder with {USERS}.{PARQUET}, {ITEMS}.{PARQUET} or such CSV files",
-            "name single files with --users and --items",
-        )
-    return paths
+class FactorRow(NamedTuple):
+    """A user or an item. What its table lacks is empty, or zero."""
+
+    id: Id
+    factors: list[float]
+    history: list[float]
+    bias: float
+    title: str
+    is_hidden: bool
+    total: int
+    """The interactions of a user, or the popularity of an item."""
+    recent_votes: int
+    """The recent popularity of an item, in Q16."""
 
 
 class FactorFile:
     """The rows of one table, checked and kept in a temporary file. So nothing is sent unless the whole file is valid."""
 
-    def __init__(self, table: str, path: Path, stack: ExitStack, step: Step) -> None:
-        """`table`: USERS or ITEMS. Raises UnreadableTable, and OSError if there is no room for the temporary file."""
+    def __init__(self, table: str, path: Path, stack: ExitStack, step: Step, *, with_counts: bool = False) -> None:
+        """`table`: USERS or ITEMS. `with_counts`: also read the columns of counts, as `export` writes them. Raises
+        UnreadableTable, and OSError if there is no room for the temporary file."""
         self.table = table
+        self.facts = read_facts(path.parent)
+        """Those of the export in whose folder the file is."""
         self.ids: set[Id] = set()
+        self.hidden: list[Id] = []
         self.width = 0
         """Number of factors in a row."""
         self._source = source = open_table(path, Format(header=True), _has_id, stack, lambda share: None)
         self._decimal_mark = ""
         self.name = source.name
         self._file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+
         self._names = names = _in_lower_case(source.columns)
         letter = "u" if table == USERS else "v"
         self._vector = self._numbered(letter) or [name for name in _VECTOR if name in names][:1]
@@ -69,18 +73,31 @@ class FactorFile:
                 f"a column {' or '.join(_VECTOR)}; the columns are: {listed(source.columns)}"
             )
         self._history = self._numbered("p") if table == ITEMS else []
-        others = [name for name in ("bias", "title") if name in names and table == ITEMS]
-        self._used = ["id", *self._vector, *self._history, *others]
+        optional = ["bias", "title", "hidden"] if table == ITEMS else []
+        optional += _COUNTS[table] if with_counts else []
+        self._used = ["id", *self._vector, *self._history, *(name for name in optional if name in names)]
         self.ignored = [written for written, name in zip(source.columns, names, strict=True) if name not in self._used]
+
         # `export` writes the model's own ids, among which `NULL` or `401.0` may be. All others are read as `import` reads them.
         sample = [row[0] for row in source.sample([names.index("id"), names.index(self._vector[0])])]
-        self._identity_of = Ids("id", sample, exact=is_file(path.with_name("model.json")))
+        self._identity_of = Ids("id", sample, exact=self.facts is not None)
+        self._is_guarded = bool(source.separator) and not (self.facts and self.facts.exact)
         with step(f"reading {table}") as watch:
             pack = msgpack.Packer().pack
             for count, row in enumerate(self._rows()):
                 self._file.write(pack(row))
                 if not count % CHUNK_ROWS:
                     watch(source.share_read)
+
+    def chunks(self, size: int) -> Iterator[tuple[FactorRow, ...]]:
+        """Yield all rows, `size` at a time."""
+        self._file.seek(0)
+        return batched(map(FactorRow._make, msgpack.Unpacker(self._file)), size, strict=False)
+
+    def digest(self) -> bytes:
+        """Return a hash of the rows, which does not depend on the format of the file."""
+        self._file.seek(0)
+        return hashlib.file_digest(self._file, "sha256").digest()
 
     def _numbered(self, letter: str) -> list[str]:
         found = [name for name in self._names if re.fullmatch(f"{letter}[0-9]+", name)]
@@ -89,8 +106,7 @@ class FactorFile:
             raise UnreadableTable(f"{self.name}: the column {missing[0]} is missing; factors are numbered from 0, without gaps")
         return wanted
 
-    def _rows(self) -> Iterator[tuple[Id, list[float], list[float], float, str]]:
-        """Yield (id, factors, history factors, bias, title)."""
+    def _rows(self) -> Iterator[FactorRow]:
         source = self._source
         for number, cells in source.rows([self._names.index(name) for name in self._used]):
             try:
@@ -103,20 +119,50 @@ class FactorFile:
                     raise BadCell(f"the id {_without_option(str(error))}") from None
                 if identity in self.ids:
                     raise BadCell(f"the id {identity!r} has an earlier row, too")
-                vector = self._factors(row)
-                history = [self._number(name, row[name]) for name in self._history]
-                bias = self._number("bias", row.get("bias", 0))
+                checked = self._checked(identity, row)
             except BadCell as error:
                 why = str(error)
                 if not isinstance(cells, str) and may_be_total(str(cells[0])):
                     why = f"{cells[0]!r} seems to mark a row of sums; remove that row"
                 raise UnreadableTable(f"{self.name}, {source.row_name} {number}: {why}. Nothing was loaded") from None
             self.ids.add(identity)
-            yield identity, vector, history, bias, title_of(self._unguarded(row.get("title")))
+            if checked.is_hidden:
+                self.hidden.append(identity)
+            yield checked
+
+    def _checked(self, identity: Id, row: dict[str, Any]) -> FactorRow:
+        total = _COUNTS[self.table][0]
+        return FactorRow(
+            id=identity,
+            factors=self._factors(row),
+            history=[self._number(name, row[name]) for name in self._history],
+            bias=self._number("bias", row.get("bias", 0)),
+            title=self._title(self._unguarded(row.get("title"))),
+            is_hidden=_is_hidden(row.get("hidden")),
+            total=self._count(total, row.get(total), may_be_negative=self.table == ITEMS),
+            recent_votes=self._count("recent_popularity", row.get("recent_popularity"), unit=ONE),
+        )
 
     def _unguarded(self, cell: Any) -> Any:
         """Remove what `export` puts before a text in CSV that a spreadsheet would take as a formula."""
-        return cell[1:] if self._source.separator and cell and escape.spreadsheet(cell[1:]) == cell else cell
+        return escape.from_spreadsheet(cell) if self._is_guarded and cell else cell
+
+    def _title(self, cell: Any) -> str:
+        # An exported title may be `NULL`, or have spaces around it. One that the model would refuse was edited later.
+        is_exported = self.facts is not None and isinstance(cell, str) and "\0" not in cell
+        if is_exported and cell == cell.encode(errors="replace")[:MAX_TITLE_BYTES].decode(errors="ignore"):
+            return str(cell)
+        return title_of(cell)
+
+    def _count(self, column: str, cell: Any, *, unit: int = 1, may_be_negative: bool = False) -> int:
+        """Return the cell times `unit`. A row that was added to an export may have no counts."""
+        if cell in (None, ""):
+            return 0
+        count = self._float(column, cell) * unit
+        lowest = -MAX_COUNT if may_be_negative else 0
+        if not lowest <= count <= MAX_COUNT:
+            raise BadCell(f"{column} is {cell!r:.40}, but must be from {lowest // unit} to {MAX_COUNT // unit}")
+        return round(count)
 
     def _factors(self, row: dict[str, Any]) -> list[float]:
         name = self._vector[0]
@@ -131,11 +177,14 @@ class FactorFile:
         self.width = len(vector)
         return vector
 
-    def _number(self, column: str, cell: Any) -> float:
+    def _float(self, column: str, cell: Any) -> float:
         try:
-            number = float(self._with_decimal_point(column, cell) if isinstance(cell, str) else cell)
+            return float(self._with_decimal_point(column, cell) if isinstance(cell, str) else cell)
         except TypeError, ValueError, OverflowError:
             raise BadCell(f"{column} is {'missing' if cell in (None, '') else f'not a number ({cell!r:.40})'}") from None
+
+    def _number(self, column: str, cell: Any) -> float:
+        number = self._float(column, cell)
         if not abs(number) <= LARGEST_FACTOR:
             raise BadCell(f"{column} is {number:g}, but factors go from -{LARGEST_FACTOR} to {LARGEST_FACTOR}; scale them down")
         return number
@@ -159,29 +208,12 @@ class FactorFile:
         """How many factors the model must have."""
         return max(self.width, len(self._history))
 
-    async def send(self, feed: Feed, watch: Watch, at_once: int) -> None:
-        """Replace the rows in the model. What the file lacks becomes zero, because learned values would not fit the others.
-        Sending again does no harm. `at_once`: from `rows_at_once`. Raises what `Feed.set_factors` raises."""
-        self._file.seek(0)
-        rows, done = iter(msgpack.Unpacker(self._file)), 0
-        while chunk := list(islice(rows, at_once)):
-            await feed.set_factors("user" if self.table == USERS else "item", {row[0]: row[1] for row in chunk})
-            if self.table == ITEMS:
-                await feed.set_factors("history", {row[0]: row[2] or [0] for row in chunk})
-                await feed.set_factors("bias", {row[0]: [row[3]] for row in chunk})
-                await feed.set_titles({row[0]: row[4] for row in chunk if row[4]})
-            done += len(chunk)
-            watch(done, "")
 
-
-def rows_at_once(table: str, stats: Mapping[str, Any]) -> int:
-    """Return how many rows of a table to send together to the model with these statistics."""
-    if not expires(stats):
-        return CHUNK_ROWS
-    # An item is written by up to four commands. If it expired between them, it would come back with random factors. So a chunk
-    # is no larger than one command, and fits well into the fifth of the model that its regulars leave to new ids.
-    room: int = stats["settings"][f"max_{table}"] - (stats["hidden"] if table == ITEMS else 0)
-    return min(max(room // 8, 1), MAX_ROWS)
+def _is_hidden(cell: Any) -> bool:
+    text = "" if cell is None else str(cell).strip().casefold()
+    if text and text not in _TRUTH:
+        raise BadCell(f"hidden is {cell!r:.40}, but must be true or false")
+    return _TRUTH.get(text, False)
 
 
 def _without_option(text: str) -> str:

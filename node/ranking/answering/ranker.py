@@ -29,7 +29,7 @@ from node.ranking.model import forgetting, recent
 from node.ranking.model.columns import ITEMS, NEIGHBOUR_COLUMNS
 from node.ranking.model.state import NEWEST, State
 from node.ranking.model.versions import PublishedVersion, Version
-from node.ranking.queries import MODEL, POPULARITY, STATIC, Rank, Ranking
+from node.ranking.queries import INHERITED_KEY, MODEL, POPULARITY, STATIC, Rank, Ranking
 from node.ranking.settings import ModelSettings
 from node.ranking.tables.store import Table, grown, zeros
 
@@ -261,7 +261,7 @@ class Ranker:
         history = self._history(user, session)
         if history is not None and self._knows(version, user, history):
             return MODEL, self._model_scores(user, history, slots, version)
-        if self._state.counters[RECORDED]:
+        if self._state.counters[RECORDED] or self._state.extra.get(INHERITED_KEY):
             return POPULARITY, self._popularity_scores(slots, version)
         scores = self._static_scores(wanted.candidates)
         if wanted.candidates is None and len(slots):  # `slots` are those of `State.living_items`, but all rows have scores

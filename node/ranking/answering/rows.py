@@ -9,7 +9,7 @@ import numpy as np
 from node.machine import QueryError
 from node.ranking.arithmetic.layout import Int32s, Int64s
 from node.ranking.commands import show
-from node.ranking.ids import Id
+from node.ranking.ids import MAX_ID_BYTES, Id
 from node.ranking.model import recent
 from node.ranking.model.state import NEWEST, State
 from node.ranking.model.versions import Version
@@ -84,6 +84,16 @@ def encode_rows(state: State, version: Version, table: str, first: int, details:
     if details:
         own += (stop,) if of_users else (stop, *_item_details(state, version, slots))
     answer: bytes = msgpack.packb((total, ids, _packed(version.some(table, slots)[slots]), _packed(counts), *own))
+    return answer
+
+
+def encode_hidden_ids(state: State, stop: int | None) -> bytes:
+    """Return the answer to HIDDEN_IDS. The pages go from the end of the list to its beginning. When an id leaves the list, the
+    last one takes its row, so no id can move from the pages that a client has yet to read to those that it has read."""
+    rows = state.hidden_ids.rows
+    stop = rows if stop is None else min(stop, rows)
+    start = max(stop - max(ANSWER_BYTES // MAX_ID_BYTES, 1), 0)
+    answer: bytes = msgpack.packb((state.hidden_ids.between(start, stop), start))
     return answer
 
 

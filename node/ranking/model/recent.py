@@ -13,6 +13,8 @@ from node.ranking.settings import ModelSettings
 
 CLOCK: Final = "clock"
 """The key of the clock in `State.extra`."""
+_PHASE_SHIFT: Final = EPOCH_SHIFT - 16
+_MAX_AMOUNT: Final = 0xFFFFFFFF
 
 
 def clock(version: Version) -> int:
@@ -20,10 +22,20 @@ def clock(version: Version) -> int:
     return version.extra[CLOCK] if version.extra else 0
 
 
+def phase(version: Version) -> int:
+    """Return how much of the present epoch has passed, in Q16."""
+    return (clock(version) >> _PHASE_SHIFT) & 0xFFFF
+
+
+def first_clock(phase: int) -> int:
+    """Return a clock in the first epoch with this phase. It is never 0, which means that there is no recent popularity."""
+    return (phase << _PHASE_SHIFT) | 1
+
+
 def in_votes(version: Version, settings: ModelSettings) -> tuple[int, int]:
     """Return (epoch, scale) for recent popularity as a number of votes in Q16."""
     now, scale = clock(version), _half_life(settings, version.catalogue_size) << 2
-    return now >> EPOCH_SHIFT, (scale << 16) // (ONE + ((now >> (EPOCH_SHIFT - 16)) & 0xFFFF))
+    return now >> EPOCH_SHIFT, (scale << 16) // (ONE + phase(version))
 
 
 def votes(version: Version, settings: ModelSettings, rows: Int64s) -> Int64s:
@@ -32,6 +44,14 @@ def votes(version: Version, settings: ModelSettings, rows: Int64s) -> Int64s:
     packed = version.recent[rows]
     found: Int64s = (((packed & 0xFFFFFFFF) >> np.minimum(epoch - (packed >> 32), 32)) * scale) >> 16
     return found
+
+
+def from_votes(version: Version, settings: ModelSettings, wanted: list[int]) -> list[int]:
+    """The reverse of `votes`: return the least elements of the column `recent` that have at least so many votes, as far as an
+    element can. It is exact for votes that were read with the same phase, half-life and number of items."""
+    epoch, scale = in_votes(version, settings)
+    amounts = [-(-(count << 16) // scale) for count in wanted]  # rounded up, because `votes` rounds down
+    return [(epoch << 32) | min(amount, _MAX_AMOUNT) for amount in amounts]
 
 
 def from_counts(counts: Int64s, settings: ModelSettings) -> tuple[int, Int64s]:

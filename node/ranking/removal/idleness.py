@@ -74,6 +74,15 @@ class Idleness:
             compiled.note_uses(slots, int(interactions), extra[key], self._guard, uses, self._groups, self._sizes, self._tree)
         )
 
+    def set_interactions(self, slots: Int64s, counts: Int64s, *, can_expire: Int64s) -> None:
+        """Replace the numbers of interactions of some ids, which decide whether they are regulars. `can_expire`: those of the
+        slots that are in the index."""
+        self.let_expire(can_expire, can_expire=False)
+        self._state.tables[BY_NAME[self._column].table].touch_each(slots)
+        uses = getattr(self._state, self._column)
+        uses[slots] = uses[slots] >> USES_BITS << USES_BITS | np.minimum(counts, MAX_USES)
+        self.let_expire(can_expire, can_expire=True)
+
     def take_idlest(self, count: int, needed: list[int], growth: int = 0) -> Int64s:
         """Return the slots of up to `count` ids that the caller must remove. `needed`: slots that must stay, or -1. `growth`: how
         many more ids there will be when the new ones have come."""

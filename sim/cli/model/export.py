@@ -7,15 +7,17 @@ import click
 import trio
 
 from node.admin import progress
-from node.admin.errors import ClusterError
+from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.model import requests
 from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
-from node.io.terminal import echo
 from node.ranking.commands import SERVING
+from node.wording import counted
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say
 from sim.local import access
-lazy from node.admin.model.exporting import Exporter, NoVersion
+lazy from node.admin.model.current_queries import NoMajority
+lazy from node.admin.model.export_folder import RESCUED
+lazy from node.admin.model.exporting import Exporter, Incomplete, NoVersion
 
 
 @click.command()
@@ -35,28 +37,45 @@ lazy from node.admin.model.exporting import Exporter, NoVersion
     help=f"Format of the tables: {' or '.join(FORMATS)}. To get both, separate them with a comma.",
 )
 @click.option("--exact", is_flag=True, help=EXACT_HELP)
+@click.option(
+    "--rescue",
+    is_flag=True,
+    help="If the cluster has no majority, export what the remaining nodes have. The files are then marked as rescued.",
+)
 @common
-def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, folder: Path) -> dict[str, Any]:
-    """Write the model's users and items, with their factors, to files in DIR."""
+def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, rescue: bool, folder: Path) -> dict[str, Any]:
+    """Write the model's users and items, with their factors, to files in DIR. The files include every write that was
+    acknowledged before the command began. `load` reads them back."""
     cluster = requests.require_model(access.load(folder))
 
-    async def write() -> dict[str, Any]:
+    async def write() -> tuple[Exporter, dict[str, Any]]:
         async with requests.connected_to_model(cluster) as client:
-            exporter = await Exporter.find(client, version)
+            exporter = await Exporter.find(client, version, rescue=rescue)
             with progress.shown("exporting", exporter.rows) as watch:
-                facts = await exporter.write(to, formats, watch, exact=exact)
-            if exporter.guarded:
-                echo(
-                    f"warning: {exporter.guarded:,} of the texts in the CSV files got a ' in front, so that no spreadsheet takes "
-                    "them as formulas; --exact and --format parquet write them unchanged",
-                    err=True,
-                )
-            return facts
+                return exporter, await exporter.write(to, formats, watch, exact=exact)
 
     try:
         check_formats(formats)
-        facts = trio.run(write)
+        exporter, facts = trio.run(write)
     except (TableError, NoVersion) as error:
         raise ClusterError(str(error)) from None
+    except Incomplete as error:
+        raise ClusterError(f"nothing was exported: {error}", FAILED) from None
+    except NoMajority as error:
+        raise ClusterError(
+            f"nothing was exported, because no majority of the nodes confirms that the model is current: {error}. "
+            "Start the missing nodes, or give --rescue to export what the remaining ones have",
+            NOT_RUNNING,
+        ) from None
+
+    statements = []
+    if facts["rescued"]:
+        statements.append(RESCUED.format(index=facts["last_index"]))
+    if exporter.guarded:
+        statements.append(f"in CSV, a ' keeps spreadsheets from taking {counted(exporter.guarded, 'text')} for formulas")
+    if exporter.removed:
+        statements.append(f"removed {' and '.join(path.name for path in exporter.removed)} of an earlier export")
     say(f"{to}: version {facts['version']}, {facts['users']:,} users, {facts['items']:,} items, at index {facts['last_index']}")
-    return {"folder": str(to), **facts}
+    for statement in statements:
+        say(statement)
+    return {"folder": str(to), **facts, "warnings": statements}

@@ -13,7 +13,6 @@ from node.admin.errors import FAILED, ClusterError
 from node.admin.model import requests
 from node.io.client.feed import Changed, Feed
 from node.io.client.types import Declined
-from node.io.terminal import echo
 from node.ranking.ids import Id
 from node.ranking.settings import FORGETTING_KEY
 from node.ranking.switching import NEEDS_MODEL_2
@@ -23,8 +22,8 @@ from sim.cli.cluster.options import common, say, show
 from sim.cli.model.rank import ID
 from sim.cli.tables import Grid
 from sim.local import access
-lazy from node.admin.model import factors
-lazy from node.admin.model.importing import NoRoom, check_room
+lazy from node.admin.model.importing import NoRoom
+lazy from node.admin.model.loading import Loader
 lazy from node.admin.tables.source import UnreadableTable
 lazy from sim.cli.model import expiry
 lazy from sim.cli.model.reading import step
@@ -162,15 +161,16 @@ def forget(users: tuple[Id, ...], folder: Path) -> dict[str, Any]:
 @click.option(
     "--items", type=click.Path(path_type=Path), metavar="FILE",
     help="A table with the items' factors, in the columns id, v0, v1 and so on. "
-"The columns p0, p1, ..., bias and title are optional.",
+"The columns p0, p1, ..., bias, title and hidden are optional.",
 )  # fmt: skip
 @common
 def load(source: Path | None, users: Path | None, items: Path | None, folder: Path) -> dict[str, Any]:
-    """Load factors into `live`, the version of the model that learns. Give a folder DIR that `export` has written, or tables
-    in Parquet or CSV that you have trained elsewhere.
+    """Load a folder DIR that `export` has written, or tables of factors that you have trained elsewhere, into `live`, the
+    version of the model that learns.
 
-    Unknown users and items are created. If the command is interrupted, run it again."""
-    named = {table: path for table, path in ((factors.USERS, users), (factors.ITEMS, items)) if path is not None}
+    A new cluster gets all that an export has. A model that is in use keeps its own settings, popularity and counts. Hidden
+    items stay hidden, and unknown users and items are created. If the command is interrupted, run it again."""
+    named = {table: path for table, path in (("users", users), ("items", items)) if path is not None}
     if (source is None) == (not named):
         raise ClusterError("give a folder that `export` has written, or else files with --users and --items")
     stats = _with_feed(folder, lambda feed: feed.stats())
@@ -178,28 +178,22 @@ def load(source: Path | None, users: Path | None, items: Path | None, folder: Pa
         raise ClusterError(NEEDS_MODEL_2, FAILED)
 
     async def send(feed: Feed) -> int:
-        ids = {file.table: file.ids for file in files}
-        for warning in await check_room(feed.client, ids.get(factors.USERS, set()), ids.get(factors.ITEMS, set())):
-            echo(f"warning: {warning}", err=True)
         async with expiry.reported(feed.client):
-            for file in files:
-                with progress.shown(f"loading {file.table}", len(file.ids)) as watch:
-                    await file.send(feed, watch, factors.rows_at_once(file.table, stats))
-        return feed.written
+            return await loader.load(feed, progress.shown)
 
     try:
         with ExitStack() as stack:
-            paths = named if source is None else factors.files_in(source)
-            files = [factors.FactorFile(table, path, stack, step) for table, path in paths.items()]
-            for warning in (warning for file in files for warning in file.warnings):
-                echo(f"warning: {warning}", err=True)
-            factors.check_fit(files, stats["settings"]["factors"])
+            loader = Loader.of_tables(named, stack, step) if source is None else Loader.of_folder(source, stack, step)
             index = _with_feed(folder, send)
     except (UnreadableTable, NoRoom) as error:
         raise click.UsageError(str(error)) from None  # no ClusterError, because backquotes in it are the file's
-    for file in files:
+
+    for file in loader.files:
         unused = f"; columns that are not used: {', '.join(file.ignored)}" if file.ignored else ""
         say(f"{file.name}: {len(file.ids):,} {file.table} with {file.width} factors{unused}")
+    for statement in loader.statements:
+        say(statement)
     serves = "which serves" if stats["serving"] == "live" else "which does not serve until it is published"
     say(f"loaded into version live, {serves}; durable at index {index}")
-    return {"users": 0, "items": 0, **{file.table: len(file.ids) for file in files}, "index": index}
+    counts = {"users": 0, "items": 0} | {file.table: len(file.ids) for file in loader.files}
+    return counts | {"index": index, "rescued": loader.is_rescued, "warnings": loader.statements}

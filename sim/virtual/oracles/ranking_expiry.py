@@ -36,6 +36,9 @@ class ExpiryOrder:
         self._now += BUSY_USE if is_interaction and uses.interactions == COUNTED else 1
         uses.last = self._now
 
+    def set_interactions(self, identity: Id, count: int) -> None:
+        self._uses[identity].interactions = min(count, COUNTED)
+
     def remove(self, identity: Id) -> None:
         self._uses.pop(identity, None)
 

@@ -17,8 +17,8 @@ type Rows = dict[Id, tuple[bytes, ...]]
 
 OBSERVE, DELTA, PUBLISH, ROLLBACK, FREEZE, UNFREEZE, UPSERT, IMPORT = range(1, 9)
 CONFIGURE, OBSERVE_SIGNED, IMPORT_SIGNED, HIDE, DELETE, FORGET, SET, RESET = range(9, 17)
-NOTE_IMPORT, RETITLE = 17, 18
-RANK, STATS, IMPORTED, ROWS, SIMILAR, IMPORT_RECORDS, IMPORT_COUNTS = range(1, 8)
+NOTE_IMPORT, RETITLE, INHERIT, COUNTS = range(17, 21)
+RANK, STATS, IMPORTED, ROWS, SIMILAR, IMPORT_RECORDS, IMPORT_COUNTS, HIDDEN_IDS, PHASE = range(1, 10)
 OK, FULL, FAILED = 0, 5, 6
 UNKNOWN_SCORE: Final = -(1 << 62)
 REACH: Final = 8
@@ -138,6 +138,7 @@ class Reference:
         self.import_records: list[list[Any]] = []
         """The key of its source, and the bytes, of each record. No run has more than one answer holds."""
         self.recorded = 0
+        self.inherited: int | None = None
         self.learned = 0
         """The interactions that were neither recorded while frozen nor undone. `import --again` relies on this number."""
         self.learned_at_publish: dict[str, int] = {}
@@ -192,6 +193,18 @@ class Reference:
             self._remove_users(command[1])
         elif kind == SET:
             self._create("users" if command[1] == "user" else "items", command[2])
+        elif kind == INHERIT:
+            self.inherited = command[1]
+        elif kind == COUNTS:
+            self._set_counts(command[1], command[2], of_users=command[3] is None)
+
+    def _set_counts(self, ids: list[Id], counts: list[int], *, of_users: bool) -> None:
+        for identity, count in zip(ids, counts, strict=True):
+            if not of_users and identity in self.titles:
+                self.orders["items"].set_interactions(identity, abs(count))
+            elif of_users and identity in self.users and not (self.recorded and self.users[identity]):
+                self.orders["users"].set_interactions(identity, count)
+                self.users[identity] = [None] * count
 
     def _reset(self, version: str) -> None:
         self.learned = self.learned_at_publish[version]
@@ -334,6 +347,11 @@ class Reference:
         elif kind == IMPORT_COUNTS:
             counts = {key: count for key, count in answer[1] if count is not None}
             self.expect(IMPORTS, "counts of imports", counts, {_key_of(source): rows for source, rows in self.imports.items()})
+        elif kind == HIDDEN_IDS:
+            without_item = sorted(str(item) for item in self.hidden if item not in self.titles)
+            self.expect(LEFT_OUT, "hidden ids that are no items", sorted(answer[0]), without_item)
+        elif kind == PHASE:
+            self.expect(CONTENTS, f"the phase {answer} is a fraction in Q16", 0 <= answer < 1 << 16, True)
         elif kind == ROWS:
             self._judge_rows(query, answer)
         else:
@@ -361,6 +379,7 @@ class Reference:
         self.expect(USERS, "number of users", stats["users"], len(self.users))
         self.expect(IMPORTS, "number of recorded interactions", stats["recorded"], self.recorded)
         self.expect(IMPORTS, "number of learned interactions", stats["learned"], self.learned)
+        self.expect(IMPORTS, "number of inherited interactions", stats.get("inherited"), self.inherited)
         self.expect(CONTENTS, "rules", stats.get("later_rules", stats.get("rules", 1)), self.rules)
         self.expect(CONTENTS, "the setting forgetting", stats.get("later_forgetting", stats.get("forgetting")), self.forgetting)
         if self.expires:

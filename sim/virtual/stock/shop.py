@@ -63,6 +63,7 @@ class ShopWorkload:
             self._forget,
             self._note_import,
             self._retitle,
+            self._counts,
         ]
 
     def sizes(self, variant: str) -> None:
@@ -184,6 +185,18 @@ class ShopWorkload:
     def _set(self) -> bytes:
         return commands.set_factors(*self._factors(pick(self._rng, (2, self._settings.factors))), add=self._rng.random() < 0.3)
 
+    def _counts(self) -> bytes:
+        """One of the commands with which `load` restores the counts of an export."""
+        rng = self._rng
+        draw = rng.random()
+        if draw < 0.2:
+            return commands.inherit(below(rng, 100), below(rng, commands.PHASES))
+        if draw < 0.6:
+            return commands.user_counts(USERS, [pick(rng, (0, 2, 70)) for _ in USERS])
+        items = list(dict.fromkeys(self._items(8)))
+        popularity = [pick(rng, (-3, 0, 20)) for _ in items]
+        return commands.item_counts(items, popularity, [pick(rng, (0, 70_000, commands.MAX_COUNT)) for _ in items])
+
     def _hide(self) -> bytes:
         return commands.hide(self._items(3)) if self._rng.random() < 0.6 else commands.unhide(self._items(12))
 
@@ -209,6 +222,8 @@ class ShopWorkload:
             return queries.imported(pick(rng, SOURCES))
         if draw < 0.48:
             return pick(rng, (queries.import_records(), queries.import_counts()))
+        if draw < 0.51:
+            return pick(rng, (queries.hidden_ids(), queries.phase(version)))
         if draw < 0.57:
             return queries.rows(pick(rng, ("users", "items")), version, details=rng.random() < 0.5)
         candidates = list(dict.fromkeys([*self._items(20), pick(rng, NEVER_USED)])) if rng.random() < 0.5 else None

@@ -13,7 +13,7 @@ import trio
 from kills import killed_at_each_step
 from pyarrow import parquet
 
-from node.admin.model import factors
+from node.admin.model import export_folder
 from node.admin.model.exporting import Exporter, NoVersion
 from node.admin.tables.source import UnreadableTable
 from node.io.client.client import Client
@@ -132,7 +132,7 @@ def test_a_killed_export_leaves_the_old_one_or_the_new_one_or_one_that_load_refu
     outcomes = set()
     for folder in killed_at_each_step(lambda folder: write(folder, "new"), tmp_path, old):
         try:
-            factors.files_in(folder)
+            export_folder.files_in(folder)
         except UnreadableTable:
             outcomes.add("refused")
             assert "model.json" not in files(folder) or files(folder) == files(old)

@@ -3,9 +3,12 @@
 from contextlib import ExitStack
 
 import pytest
+from model_files import MachineClient, export
+from ranking_calls import model
 
 from node.admin.interactions.reader import unwatched
-from node.admin.model.factors import USERS, FactorFile
+from node.admin.model.export_folder import USERS
+from node.admin.model.factors import FactorFile
 from node.admin.tables.source import UnreadableTable
 
 
@@ -24,5 +27,6 @@ def test_ids_are_corrected_and_refused_as_in_an_import(tmp_path):
 
 
 def test_the_ids_of_an_export_stay_as_the_model_has_them(tmp_path):
-    (tmp_path / "model.json").write_text("{}")
+    export(MachineClient(model()), tmp_path)
+
     assert read(tmp_path / "users.csv", "401.0", "401", "NULL").ids == {"401.0", 401, "NULL"}

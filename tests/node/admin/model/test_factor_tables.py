@@ -3,37 +3,23 @@
 from contextlib import ExitStack
 
 import pytest
-import trio
 
 from node.admin.interactions.reader import unwatched
-from node.admin.model.factors import ITEMS, FactorFile
+from node.admin.model.export_folder import ITEMS
+from node.admin.model.factors import FactorFile
 from node.admin.tables.source import UnreadableTable
 
 CLEAN = "id,v0,v1,bias,title\n1,1.250,-0.0015,2,Tea\n2,0.5,0,0.1,Rum\n"
 
 
-class Recorder:
-    """Stands in for a `Feed`."""
-
-    def __init__(self):
-        self.sent = {}
-
-    async def set_factors(self, table, rows):
-        self.sent[table] = rows
-
-    async def set_titles(self, titles):
-        self.sent["titles"] = titles
-
-
 @pytest.fixture
 def load(tmp_path):
     def load(text):
-        path, feed = tmp_path / "items.csv", Recorder()
+        path = tmp_path / "items.csv"
         path.write_text(text)
         with ExitStack() as stack:
             file = FactorFile(ITEMS, path, stack, unwatched)
-            trio.run(file.send, feed, lambda done, note: None, 10)
-        return file, feed.sent
+            return file, [row for chunk in file.chunks(10) for row in chunk]
 
     return load
 
@@ -51,9 +37,9 @@ def test_decimal_commas_and_upper_case_change_nothing(load, saved):
 
 
 def test_other_columns_in_upper_case_stay_unused(load):
-    file, sent = load("ID,id,v0,V1,P50\n7,1,0.5,3,4\n")
+    file, rows = load("ID,id,v0,V1,P50\n7,1,0.5,3,4\n")
 
-    assert sent["item"] == {1: [0.5]}
+    assert [(row.id, row.factors) for row in rows] == [(1, [0.5])]
     assert file.ignored == ["ID", "V1", "P50"]
 
 
