@@ -16,7 +16,7 @@ from node.admin.progress import Watch
 from node.admin.tables.source import UnreadableTable
 from node.io.client.feed import Feed
 from node.io.client.types import BadCommand
-from node.ranking import commands
+from node.ranking import commands, switching
 from node.ranking.batches import batches
 from node.ranking.commands import MAX_HIDDEN_IDS, MAX_ROWS
 from node.ranking.ids import Id
@@ -146,9 +146,11 @@ class Loader:
         try:
             await self._submit(feed, [commands.inherit(facts.interactions, facts.popularity_phase)])
         except BadCommand as error:
+            # A leader of 0.8.0 does not know the command at all, and its advice is about another problem.
+            why = str(error) if switching.is_for_upgraded(str(error)) else "a node runs an older release (upgrade it)"
             raise ClusterError(
-                f"nothing was loaded: to take popularity and counts, all nodes must be running, with a release after 0.8.0 "
-                f"({error}). To load the tables without them, give --users and --items",
+                f"nothing was loaded, because the cluster cannot take popularity and counts yet: {why}. "
+                "To load the tables without them, give --users and --items",
                 FAILED,
             ) from None
         return True
