@@ -7,7 +7,9 @@ from model_files import MachineClient, export
 from ranking_calls import do, in_commands, model, observe
 
 from node.admin.model.exporting import Incomplete
+from node.io.client.types import QueryFailed
 from node.machine import QueryError
+from node.protocol import Consistency
 from node.ranking import commands, queries
 from node.ranking.answering import rows
 
@@ -105,6 +107,28 @@ def test_a_users_own_table_of_that_name_stays(client, tmp_path):
     export(client, tmp_path, ["parquet"])
 
     assert (tmp_path / "items.csv").exists()
+
+
+class Survivors:
+    """A client of nodes that are no majority. The first of them answers whenever its state is acceptable."""
+
+    def __init__(self, **nodes):
+        self.members = tuple(nodes)
+        self._nodes = nodes
+
+    async def query(self, query, consistency, *, prefer=None, min_index=0, **_):
+        if consistency == Consistency.LINEARIZABLE:
+            raise QueryFailed("no leader", {})
+        nodes = [self._nodes[prefer]] if prefer else self._nodes.values()
+        return await next(node for node in nodes if node.index >= min_index).query(query)
+
+
+def test_a_rescue_passes_over_a_nearer_node_that_lags(client, tmp_path):
+    client.index = 7
+
+    facts = export(Survivors(n1=MachineClient(model(factors=2)), n2=client), tmp_path, rescue=True)
+
+    assert (facts["rescued"], facts["users"]) == (True, len(USERS))
 
 
 @pytest.fixture

@@ -34,13 +34,13 @@ def test_a_model_moves_to_a_new_cluster_without_a_warning():
         assert Path("two", name).read_bytes() == Path("one", name).read_bytes()
 
 
-def test_without_a_majority_only_a_rescue_is_written_and_it_has_the_newest_state(monkeypatch):
+def test_without_a_majority_only_a_rescue_is_written(monkeypatch):
     with LocalCluster("c", nodes=3) as cluster, cluster.feed() as feed:
         cli = Cli(cluster.folder)
         cluster.move_leader("n2")
         feed.observe("early", 1)
         cluster.wait_caught_up()
-        cluster.partition(["n1"], ["n2", "n3"])  # n1 is the first node that a client knows
+        cluster.partition(["n1"], ["n2", "n3"])  # n1 lags from here on
         feed.observe("late", 1)
         assert json.loads(cli.inside("export", "whole", "--json").stdout)["users"] == 2
         cluster.kill("n3")
