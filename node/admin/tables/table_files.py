@@ -59,6 +59,7 @@ class _CsvFile:
         self._file = io.TextIOWrapper(file, encoding="utf-8", errors="backslashreplace", newline="")
         # `csv` quotes a text with a carriage return only if that is part of the line end. `write` removes it there.
         self._writer = csv.writer(self, lineterminator="\r\n")
+        self._quoting_writer = csv.writer(self, lineterminator="\r\n", quoting=csv.QUOTE_STRINGS)
         self._writer.writerow(columns(row))
 
     def write(self, line: str) -> None:
@@ -70,7 +71,10 @@ class _CsvFile:
             if isinstance(text := cells[place], str):
                 cells[place] = escape.spreadsheet(text)
                 self.guarded += cells[place] != text
-        self._writer.writerow(cells)
+        # A reader drops a byte-order mark at the beginning of a line, where it usually comes from joining files.
+        begins_with_mark = isinstance(cells[0], str) and cells[0].startswith("\ufeff")
+        writer = self._quoting_writer if begins_with_mark else self._writer
+        writer.writerow(cells)
 
     def close(self) -> None:
         self._file.close()
