@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from node.admin.interactions.reader import Step, unwatched
+from node.admin.interactions.steps import Step, unwatched
 from node.ranking import ModelSettings
 from node.ranking.settings import FIXED, MODEL, RULES, STEADY_FORGETTING
 from sim.workload.evaluation import Estimate, Evaluation, Trial, Verdict

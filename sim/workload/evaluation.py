@@ -10,7 +10,8 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from node.admin.interactions.reader import Interaction, Step, Watch, unwatched
+from node.admin.interactions.rows import Interaction
+from node.admin.interactions.steps import Step, Watch, unwatched
 from node.machine import Machine
 from node.ranking import ModelSettings, commands
 from node.ranking.ids import Id

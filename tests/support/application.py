@@ -54,7 +54,7 @@ class Application:
         return json.loads(printed.splitlines()[-1])
 
     def assert_kept(self, cluster: str, numbers: set[int]) -> None:
-        printed = self._hosts.operate(f"python {PROGRAM} read {cluster}/clients/default {self._machine}")
+        printed = self._hosts.operate(f"python {PROGRAM} read {cluster}/clients/operator {self._machine}")
         found = json.loads(printed.splitlines()[-1])
         assert numbers
         assert numbers - set(found) == set(), "acknowledged writes are lost"

@@ -16,7 +16,7 @@ class Export:
     """None: the reader must ask."""
     options: dict[str, Any]
     says: str
-    """A part of a warning, or of the question."""
+    """A part of a note, or of the question."""
 
 
 def export(columns: dict[str, Any], *, used="+", says="", as_json=False, **options: Any) -> Export:
@@ -47,11 +47,11 @@ EXPORTS = {
     "Amplitude": export({"user_id": "{u}", "adid": "phone-{u}", "episode": "{i}"}, used=None, says="--item", as_json=True),
     "a client that is a program": export({"client_id": APPS, "reader_id": "{u}", "article_id": "{i}"}, used=None, says="--user"),
     "Mixpanel": export({"client_id": APPS, "distinct_id": "{u}", "product_id": "{i}"}),
-    "Universal Analytics": export({"client_id": "{u}", "product_sku": "{i}"}, says="--user"),
+    "Universal Analytics": export({"client_id": "{u}", "product_sku": "{i}"}),
     "GA4": export(
         {"event_name": ["view_item", "remove_from_cart"], "user_pseudo_id": "{u}", "item_id": "{i}"}, used="+-", as_json=True
     ),
-    "prices as values": export({"user_id": "{u}", "item_id": "{i}", "value": [19.99, 4.5], "currency": ["EUR"]}, says="--value"),
+    "prices as values": export({"user_id": "{u}", "item_id": "{i}", "value": [19.99, 4.5], "currency": ["EUR"]}, says="integers"),
     "Segment": export(
         {"type": ["track"], "event": ["Product Viewed", "Product Removed"], "userId": "{u}", "sku": "{i}"}, used="+-"
     ),
@@ -67,36 +67,38 @@ EXPORTS = {
         {"rating": [5.0], "title": ["Good"], "asin": "{i}", "parent_asin": "p{i}", "user_id": "{u}", "helpful_vote": [0, 2]},
         as_json=True,
     ),
-    "Steam": export({"app_id": "{i}", "is_recommended": ["true", "false"], "user_id": "{u}"}, used="+-", says="--item"),
-    "Steam in an experiment": export({"user_id": "{u}", "app_id": "{i}", "variant_id": ["A", "B"]}, says="--item"),
-    "Yelp's tips": export({"user_id": "{u}", "business_id": "{i}", "likes": [0, 0, 1]}, says="--label likes", as_json=True),
+    "Steam": export({"app_id": "{i}", "is_recommended": ["true", "false"], "user_id": "{u}"}, used="+-"),
+    "Steam in an experiment": export({"user_id": "{u}", "app_id": "{i}", "variant_id": ["A", "B"]}),
+    "Yelp's tips": export({"user_id": "{u}", "business_id": "{i}", "likes": [0, 0, 1]}, as_json=True),
     "Yelp's reviews": export({"review_id": "r{n}", "user_id": "{u}", "business_id": "{i}", "stars": [4], "useful": [0, 1]}),
     "Last.fm": export({"userID": "{u}", "artistID": "{i}", "weight": [13, 5]}),
     "RetailRocket": export({"timestamp": "{n}", "visitorid": "{u}", "event": ["view", "addtocart"], "itemid": "{i}"}),
     "Goodreads": export({"user_id": "{u}", "book_id": "{i}", "is_read": [1, 0], "rating": [4, 0]}, used="+-"),
-    "MovieLens with genres": export({"userId": "{u}", "movieId": "{i}", "rating": [4], "Action": [0, 1]}, says="--event Action"),
+    "MovieLens with genres": export(
+        {"userId": "{u}", "movieId": "{i}", "rating": [4], "Action": [item % 2 for _, item in PAIRS]}
+    ),
     "RecBole": export({"user_id:token": "{u}", "item_id:token": "{i}", "label:float": [1.0, 0.0]}, used="+-"),
     "Criteo": export({"uid": "{u}", "product_id": "{i}", "click": [0, 1], "likes": [3, 0, 0]}, used="-+"),
-    "clicks on ads": export({"user_id": "{u}", "ad_id": "{i}", "clicked": [0, 0, 1]}, used="--+", says="--item"),
-    "Sephora": beside("is_recommended", [1.0, "", 0.0], says="--label is_recommended"),
-    "Olist": beside("order_status", ["delivered", "invoiced", "canceled", "approved"], says="--event order_status"),
-    "reviews of shops": export({"user_id": "{u}", "product_id": "{i}", "rating": [5], "purchases": [0, 9]}, says="--label"),
+    "clicks on ads": export({"user_id": "{u}", "ad_id": "{i}", "clicked": [0, 0, 1]}, used="--+"),
+    "Sephora": beside("is_recommended", [1.0, "", 0.0], used=None, says="--ignore"),
+    "Olist": beside("order_status", ["delivered", "invoiced", "canceled", "approved"], used="++-+"),
+    "reviews of shops": export({"user_id": "{u}", "product_id": "{i}", "rating": [5], "purchases": [0, 9]}),
     "apps": beside("app_id", APPS),
     "variants": beside("variant_id", ["A", "B"]),
     "campaigns": beside("ad_id", ["", "", "spring", "sale"]),
     "accounts": beside("account_id", list(range(7))),
-    "contents": beside("content_id", list(range(7)), says="--item content_id"),
-    "videos": beside("video_id", list(range(9)), says="--item video_id"),
-    "fares": beside("fare", ["single", "return"], says="--event fare"),
-    "concerts": beside("event", ["Summer Fest", "Jazz Night"], says="--event event"),
-    "pages": beside("came_from", ["search", "cart", "wishlist"], says="--event came_from"),
-    "reactions": beside("reaction", ["like", "", "dislike"], says="--event reaction"),
-    "payments": beside("delivery_status", ["delivered", "failed"], says="--event delivery_status"),
-    "successes": beside("success", ["true", "false"], says="--label success"),
-    "votes of others": beside("votes", [0, 0, 7], says="--label votes"),
-    "totals of items": beside("purchases", [item % 3 for _, item in PAIRS], says="--label purchases"),
+    "contents": beside("content_id", list(range(7))),
+    "videos": beside("video_id", list(range(9))),
+    "fares": beside("fare", ["single", "return"], used=None, says="--keep fare"),
+    "concerts": beside("event", ["Summer Fest", "Jazz Night"], used=None, says="--keep event"),
+    "pages": beside("came_from", ["search", "cart", "wishlist"]),
+    "reactions": beside("reaction", ["like", "", "dislike"], used=None, says="--ignore reaction=dislike"),
+    "payments": beside("delivery_status", ["delivered", "failed"], used="+-"),
+    "successes": beside("success", ["true", "false"], used=None, says="--ignore success=false"),
+    "votes of others": beside("votes", [0, 0, 7]),
+    "totals of items": beside("purchases", [item % 3 for _, item in PAIRS]),
     "no types": beside("event_type", [""]),
-    "coordinates": beside("y", [0, 340, 12], says="--label y"),
+    "coordinates": beside("y", [0, 340, 12]),
     "own votes": beside("vote", [1, -1], used="+-"),
     "own likes": beside("likes", ["true", "false"], used="+-"),
     "own clicks": beside("clicks", [0, 1, 7], used="-++"),

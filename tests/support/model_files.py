@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import trio
 
-from node.admin.interactions.reader import unwatched
+from node.admin.interactions.steps import unwatched
 from node.admin.model.exporting import Exporter
 from node.admin.model.loading import Loader
 from node.io.client.feed import Feed

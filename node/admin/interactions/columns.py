@@ -1,11 +1,12 @@
 """Finds out which columns of a table hold the user, the item and the other parts of an interaction."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
-from node.admin.tables.readers import Table
+from node.admin.interactions.options import Chosen
 from node.admin.tables.source import UnreadableTable, listed
+from node.admin.tables.table import Table, Wanted, plain
 
 NAMES: Final[dict[str, tuple[str, ...]]] = {
     "user": ("user", "userid", "username", "customer", "customerid", "visitorid", "uid", "reviewerid", "memberid", "accountid"),
@@ -23,8 +24,8 @@ NAMES: Final[dict[str, tuple[str, ...]]] = {
     "title": ("title", "name", "itemname", "itemtitle", "producttitle", "movietitle", "booktitle"),
 }  # fmt: skip
 """Role -> names by which its column is recognised, the best first. A rating is no value: a low one means dislike, not few
-interactions. The cluster knows an import by its rows, so a new name here could get a file recorded twice. Add new names to
-`_MORE_NAMES`."""
+interactions. The cluster knows an import by its rows, so a new name here could make a file that was imported look like another.
+Add new names to `_MORE_NAMES`."""
 _MORE_NAMES: Final[dict[str, tuple[str, ...]]] = {
     "user": (
         "customeruniqueid", "buyerid", "shopperid", "email", "customeremail", "clientid", "distinctid", "userpseudoid",
@@ -35,6 +36,7 @@ _MORE_NAMES: Final[dict[str, tuple[str, ...]]] = {
         "goodsid", "listingid", "gameid", "appid", "adid", "lineitemname",
     ),
     "value": ("lineitemquantity",),
+    "rating": ("userrating", "myrating", "customerrating", "reviewrating", "reviewscore", "ratingvalue", "ratings", "myscore"),
     "time": (
         "eventtimestamp", "eventdatetime", "eventts", "eventdate", "occurredat", "ordertime", "orderdate", "orderedat",
         "purchasetime", "purchasedate", "purchasedat", "orderpurchasetimestamp", "invoicedate", "transactiondate", "clicktime",
@@ -59,10 +61,14 @@ STATES: Final = (
     "activity", "feedback", "verb",
 )  # fmt: skip
 """Names of columns that hold event types only if their words show it."""
-_STATUS: Final = re.compile(r".*(status|statut(?!e|ory)).*(?<!date)(?<!time)(?<!timestamp)(?<!edat)")
+_OF_SOMEBODY: Final = "marital|member|subscri|employ|loyalty|account|customer|user|stock|inventory|verif|login|seller|product"
+STATUS_OF_SOMEBODY: Final = f"({_OF_SOMEBODY}).*(status|state)"
+"""The status of a customer or of a product says nothing about a row."""
+_STATUS: Final = re.compile(rf"(?!{_OF_SOMEBODY}).*(status|statut(?!e|ory)).*(?<!date)(?<!time)(?<!timestamp)(?<!edat)")
 """Names of columns of statuses, without those that say when a status changed."""
 _PERHAPS_STATUS: Final = re.compile(
-    r"(?!(real)?estate).*(states?|stage|estado|stato|result|outcome)(code|id|name|label|text|desc|description|value)?|stateof.*"
+    rf"(?!(real)?estate|(ship(ping|to)?|bill(ing|to)?|.*address|geo|store)state|{_OF_SOMEBODY})"
+    r".*(states?|stage|estado|stato|result|outcome)(code|id|name|label|text|desc|description|value)?|stateof.*"
 )
 """Names that may also mean something else, such as a part of an address."""
 SCOPES: Final = {
@@ -73,6 +79,8 @@ SCOPES: Final = {
     ),
 }  # fmt: skip
 """Role -> names of columns within whose values the ids may be numbered."""
+SEPARATE_SCOPES: Final = ("tenant", "tenantid", "itemtype")
+"""Those of them whose values share no ids."""
 ROLES: Final = (*NAMES, "event", "label")
 NONE: Final = "none"
 """Given instead of a column, this says that no column has the role."""
@@ -93,9 +101,13 @@ COUNTER: Final = "likes|votes|responses|rewards"
 SUCCESS: Final = "(is|has|was)?(success|successful|completed|paid|delivered|confirmed)"
 """Names of columns in which a 0 may say that nothing happened. They are never taken as labels."""
 OBJECTION: Final = (
-    "(is|has|was)?(dislike|disliked|hate|return|returned|refund|refunded|cancell?ed|skip|skipped|removed|deleted|failed)(flag)?"
+    "(is|has|was)?(order|item)?(disliked?|hate|return(s|ed)?|refund(s|ed)?|cancel(l?ed|lation)?|skip(ped)?|removed|deleted|failed|"
+    "void(ed)?|chargeback)(flag|at|on|date|time|amount|total|qty|quantity|reason|status|id)?|"
+    "(qty|quantity|amount|total|date)(returned|refunded|cancell?ed)|is(bot|test|spam|fraud)"
 )
-"""Names of columns in which a 1 speaks against the item."""
+"""Names of columns in which a 1, an amount or a date speaks against the row."""
+MONEY: Final = "(line|lineitem|order|unit|net|total)?(amount|price|total|revenue|sales)"
+"""Names of columns in which a negative number is a refund."""
 _OF_DEVICES: Final = frozenset({"visitorid", "clientid", "userpseudoid", "anonymousid", "fullvisitorid", "cookieid", "deviceid"})
 _NO_IDS: Final = frozenset({
     "title", "movie", "film", "book", "song", "track", "trackname", "artistid", "artist", "artistname", "lineitemname",
@@ -135,14 +147,6 @@ _LAYOUTS: Final = (
 )
 """Tables without a header: the role of each column, and what its cells look like."""
 
-Chosen = Mapping[str, str | None]
-"""Role -> the name or number of its column, as the user has given it."""
-
-
-def _plain(name: str) -> str:
-    """Case, spaces and signs do not matter in a name, nor the type that RecBole appends."""
-    return re.sub(r":(token|float)(_seq)?$|[\W_]", "", name.casefold())
-
 
 def _words(name: str) -> str:
     """Return `click time` for `clickTime`, `Click-Time` and RecBole's `click_time:float`."""
@@ -154,28 +158,30 @@ def _names(role: str) -> tuple[str, ...]:
     return NAMES[role] + _MORE_NAMES.get(role, ())
 
 
-def knows_header(chosen: Chosen, cells: Sequence[str]) -> bool:
-    """Whether these cells name a column for users and one for items."""
-    names = {_plain(cell) for cell in cells if len(cell) < 200}
-    wanted = {role: _plain(name) for role, name in chosen.items() if name and not name.isdigit()}
-    return all(wanted.get(role) in names or not names.isdisjoint(_names(role)) for role in ("user", "item"))
+def wanted_names(chosen: Chosen) -> Wanted:
+    """Return the names by which a header is known: one for the users, and one for the items."""
+    wanted = []
+    for role in ("user", "item"):
+        given = [plain(name) for name in (chosen.get(role) or "").split("+") if name and not name.isdigit()]
+        wanted.append(frozenset({*_names(role), *given}))
+    return wanted
 
 
 def named(table: Table, names: Sequence[str]) -> list[int]:
     """Return the positions of the columns with these names, in the order of the names. The last part of a path counts, too."""
-    spellings = [(_plain(name), _plain(name.rpartition(".")[2])) for name in table.columns]
-    return list(dict.fromkeys(place for name in names for place, plain in enumerate(spellings) if name in plain))
+    spellings = [(plain(name), plain(name.rpartition(".")[2])) for name in table.columns]
+    return list(dict.fromkeys(place for name in names for place, both in enumerate(spellings) if name in both))
 
 
 def matching(table: Table, pattern: str) -> list[int]:
     """Return the positions of the columns whose names, or the last parts of whose paths, match a regular expression."""
-    return [place for place, name in enumerate(table.columns) if re.fullmatch(pattern, _plain(name.rpartition(".")[2]))]
+    return [place for place, name in enumerate(table.columns) if re.fullmatch(pattern, plain(name.rpartition(".")[2]))]
 
 
 def of_statuses(table: Table) -> dict[int, bool]:
     """Return position -> whether the name leaves no doubt, for the columns that may hold statuses. The whole of a path counts,
     as in `status.code`."""
-    names = [_plain(name) for name in table.columns]
+    names = [plain(name) for name in table.columns]
     return {
         place: bool(_STATUS.fullmatch(name))
         for place, name in enumerate(names)
@@ -183,28 +189,33 @@ def of_statuses(table: Table) -> dict[int, bool]:
     }
 
 
-def order_of(table: Table, event: int) -> int | None:
-    """Return the position of the column that names a row's order, if the column at `event` has the state of that order."""
-    if event not in named(table, ("financialstatus", "orderstatus", "paymentstatus")):
-        return None
-    return next(iter(named(table, ("orderid", "ordernumber", "name"))), None)
+def complete_orders(table: Table) -> None:
+    """Give each line of an order its status. Shopify writes whether an order was paid or cancelled only in the first line."""
+    states = named(table, ("financialstatus", "orderstatus", "paymentstatus"))
+    orders = named(table, ("orderid", "ordernumber", "name"))
+    if not states or not orders:
+        return
+    order = table.cell(orders[0])
+    for cell in map(table.cell, [*states, *named(table, ("cancelledat", "refundedamount"))]):
+        firsts = f"SELECT {order} AS id, arg_min({cell}, rowid) AS state FROM cells GROUP BY 1 HAVING count({cell}) < count(*)"
+        table.database.run(f"UPDATE cells SET {cell} = state FROM ({firsts}) WHERE {cell} IS NULL AND {order} = id")
 
 
 def is_main_name(name: str, role: str) -> bool:
     """Whether a column of this name is as good a choice for users or items as any other."""
-    return _plain(name) in NAMES[role] and _plain(name) not in DOUBTFUL and not is_device(name)
+    return plain(name) in NAMES[role] and plain(name) not in DOUBTFUL and not is_device(name)
 
 
 def is_device(name: str) -> bool:
     """Whether a column of this name tells browsers apart, not people."""
-    return _plain(name) in _OF_DEVICES
+    return plain(name) in _OF_DEVICES
 
 
 def rivals(table: Table, role: str, place: int) -> list[int]:
     """Return the positions of the other columns whose names fit the role of the column at `place`."""
     found = named(table, [name for name in _names(role) if name not in _NO_IDS])
     if role == "time":
-        found += [other for other, name in enumerate(table.columns) if _OF_TIMES.fullmatch(_plain(name)) and other not in found]
+        found += [other for other, name in enumerate(table.columns) if _OF_TIMES.fullmatch(plain(name)) and other not in found]
     return [other for other in found if other != place]
 
 
@@ -238,7 +249,7 @@ def date_and_clock(table: Table, place: int) -> tuple[int, int] | None:
     rows = table.sample(places)
     days, clocks = [], []
     for at, one in enumerate(places):
-        texts = [str(row[at]).strip() for row in rows if row[at] not in (None, "")]
+        texts = [cell.strip() for row in rows if (cell := row[at]) is not None]
         clock = _HOUR if one in hours else _CLOCK
         if 2 * sum(clock.fullmatch(text) is not None for text in texts) > len(texts):
             clocks.append(one)
@@ -260,7 +271,7 @@ def joined_columns(table: Table, chosen: Chosen) -> dict[str, tuple[int, ...]]:
     for role in ("user", "item", "time"):
         name = chosen.get(role) or ""
         if "+" in name and name not in table.columns:
-            found[role] = tuple(_position(table, part.strip()) for part in name.split("+"))
+            found[role] = tuple(position(table, part.strip()) for part in name.split("+"))
     if len(found.get("time", ())) > 2:
         raise UnreadableTable(f"{table.name}: --time joins only two columns, the day and the time of day")
     return found
@@ -272,17 +283,17 @@ def find_columns(table: Table, chosen: Chosen, fallback: Chosen | None = None) -
     joined = joined_columns(table, chosen)
     unused = [role for role, name in chosen.items() if name == NONE and NONE not in table.columns]
     given = {role: name for role, name in chosen.items() if name is not None and role not in (*joined, *unused)}
-    found = {role: _position(table, name) for role, name in given.items()} | {role: parts[-1] for role, parts in joined.items()}
+    found = {role: position(table, name) for role, name in given.items()} | {role: parts[-1] for role, parts in joined.items()}
     if table.has_header is False:
-        layout = _layout(table) or {role: _position(table, name) for role, name in (fallback or {}).items() if name}
+        layout = _layout(table) or {role: position(table, name) for role, name in (fallback or {}).items() if name}
         if all(layout.get(role, place) == place for role, place in found.items() if role in ("user", "item")):
             found = {role: place for role, place in layout.items() if place not in found.values()} | found
     else:
-        plain = [_plain(name) for name in table.columns]
+        spellings = [plain(name) for name in table.columns]
         for role, names in NAMES.items():
             for name in names:
-                places = [place for place, one in enumerate(plain) if one == name and place not in found.values()]
-                if role in found or not places or (name == "title" and not _OF_REVIEWS.isdisjoint(plain)):
+                places = [place for place, one in enumerate(spellings) if one == name and place not in found.values()]
+                if role in found or not places or (name == "title" and not _OF_REVIEWS.isdisjoint(spellings)):
                     continue
                 if len(places) > 1 and role in ("user", "item", "value"):
                     raise UnreadableTable(
@@ -331,7 +342,13 @@ def missing(table: Table, role: str) -> UnreadableTable:
     return UnreadableTable(f"{table.name}: which column holds the {role}s? {_described(table)}", how)
 
 
-def _position(table: Table, wanted: str) -> int:
+def has_column(table: Table, wanted: str) -> bool:
+    """Whether this is the name or the number of a column."""
+    return wanted.isdecimal() or plain(wanted) in map(plain, table.columns)
+
+
+def position(table: Table, wanted: str) -> int:
+    """Return the position of the column with this name or number. Raises UnreadableTable."""
     if wanted in table.columns:
         return table.columns.index(wanted)
     if wanted.isdecimal() and len(wanted) < 9 and 1 <= int(wanted) <= len(table.columns):
@@ -339,7 +356,7 @@ def _position(table: Table, wanted: str) -> int:
             cause = f"{table.name}: is the first {table.row_name} a header? It has {listed(table.columns)}"
             raise UnreadableTable(cause, "say it with --header or --no-header")
         return int(wanted) - 1
-    alike = [place for place, name in enumerate(table.columns) if _plain(name) == _plain(wanted)]
+    alike = [place for place, name in enumerate(table.columns) if plain(name) == plain(wanted)]
     if len(alike) != 1:
         raise UnreadableTable(f"{table.name}: there is no column {wanted!r}; {_described(table)}")
     return alike[0]
@@ -349,7 +366,7 @@ def _layout(table: Table) -> dict[str, int]:
     fitting = [layout for layout in _LAYOUTS if len(layout) == len(table.columns)]
     rows = table.sample(range(len(table.columns))) if fitting else []
     for layout in fitting:
-        fits = [all(re.fullmatch(cell, str(row[place] or "").strip()) for place, (_, cell) in enumerate(layout)) for row in rows]
+        fits = [all(re.fullmatch(cell, (row[place] or "").strip()) for place, (_, cell) in enumerate(layout)) for row in rows]
         if 2 * sum(fits) > len(fits):
             return {role: place for place, (role, _) in enumerate(layout) if role}
     return {}

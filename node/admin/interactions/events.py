@@ -2,21 +2,18 @@
 
 import re
 import shlex
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from node.admin.tables.cells import MISSING
-from node.admin.tables.column_reader import ColumnReader, ReadCells
-from node.admin.tables.source import UnreadableTable, listed
+lazy import numpy as np
 
-Weights = Mapping[str, int]
-"""Type, as the user has written it -> weight of its rows. 0 leaves them out."""
+from node.admin.interactions.options import OTHERS, Weights
+from node.admin.tables.cells import TooManyValues, dictionary
+from node.admin.tables.placeholders import MISSING
+from node.admin.tables.source import UnreadableTable, listed
+from node.admin.tables.table import Cell, Table
 
 _SHOWN_TYPES: Final = 30
-OTHERS: Final = "*"
-"""Stands for all types that the user has not named."""
 EMPTY: Final = "(empty)"
 """The type of a row whose cell has no value."""
 MAX_TYPES: Final = 1000
@@ -55,11 +52,9 @@ _TRUTHS: Final = {
 _WHOLE: Final = re.compile(r"([-+]?\d{1,18})([.,]0*)?", re.ASCII)
 
 
-def type_of(cell: Any) -> str:
+def type_of(cell: Cell) -> str:
     """Return a cell as the name of a type. `1.0` is `1`."""
-    if isinstance(cell, bytes):
-        cell = cell.decode(errors="replace")
-    text = "" if cell is None else str(cell).strip()
+    text = (cell or "").strip()
     if not text or text in MISSING:
         return EMPTY
     if whole := _WHOLE.fullmatch(text):
@@ -97,6 +92,10 @@ def label_weight(name: str) -> int | None:
     return _TRUTHS.get(name.casefold())
 
 
+def is_whole(name: str) -> bool:
+    return _WHOLE.fullmatch(name) is not None
+
+
 def is_action(name: str) -> bool:
     """Whether this word shows a column of events, whatever the column is called."""
     return _word(name) in _LIKES or is_against(name)
@@ -106,7 +105,7 @@ def is_against(name: str) -> bool:
     return _word(name) in _AGAINST
 
 
-def is_empty(cell: Any) -> bool:
+def is_empty(cell: Cell) -> bool:
     return type_of(cell) in (EMPTY, "(not set)")
 
 
@@ -117,71 +116,91 @@ class EventType:
     name: str
     weight: int | None
     """None: the type is unknown."""
-    is_named: bool
-    """Whether the weight is the user's."""
     needs_item: bool
     """Whether a row without an item is invalid. Otherwise it is left out."""
     rows: int = 0
     used: int = 0
+    is_in_the_way: bool = False
+    """Whether it is unknown, and nothing else leaves out all of its rows."""
 
 
 class EventColumn:
     """Weighs and counts the cells of a column of event types or of labels."""
 
-    def __init__(self, role: str, column: str, file: str, weights: Weights | None) -> None:
-        """`role`: `event` or `label`. `column` and `file`: names for messages. `weights` is None if they are for another
-        column."""
+    def __init__(self, table: Table, role: str, place: int, weights: Weights | None) -> None:
+        """`role`: `event` or `label`. `weights` is None if they are for another column. Raises UnreadableTable."""
         self.role = role
-        self._column = column
-        self._where = f"{file}: {column}"
+        self._column = table.column_name(place)
+        self._where = f"{table.name}: {self._column}"
         self._takes_weights = weights is not None
-        self._given = weights or {}
-        self._weights = {key_of(name): weight for name, weight in self._given.items()}
-        self._usual_weight = event_weight if role == "event" else label_weight
+        self._weights = {key_of(name): weight for name, weight in (weights or {}).items()}
         self._types: dict[str, EventType] = {}
-        self._reader = ColumnReader(self.type_of)
+        try:
+            self.dictionary = dictionary(table, table.cell(place), 100 * MAX_TYPES)  # a count of clicks has many values
+        except TooManyValues:
+            raise self._too_many() from None
 
-    def type_of(self, cell: Any) -> EventType:
-        """Return the type of a row, without counting the row. Raises UnreadableTable."""
-        return self._type(type_of(cell))
-
-    def counted(self, cells: Sequence[Any]) -> ReadCells:
-        """Count rows, and return their types."""
-        types = self._reader(cells)
-        for one, rows in Counter(types.values).items():
+        # The type is named by its most frequent spelling.
+        cells, counts = self.dictionary.cells, self.dictionary.counts
+        by_rows = sorted(range(len(cells)), key=lambda code: (-counts[code], cells[code] or ""))
+        types = {code: self._type(type_of(cells[code])) for code in by_rows}
+        self._by_code = [types[code] for code in range(len(cells))]
+        for one, rows in zip(self._by_code, counts, strict=True):
             one.rows += rows
-        return types
+        if len(self._types) > MAX_TYPES:
+            raise self._too_many()
+
+        self.weights = np.array([one.weight or 0 for one in self._by_code], np.int32)
+        self.is_left_out = np.array([one.weight == 0 for one in self._by_code])
+        self.needs_item = np.array([one.needs_item for one in self._by_code])
+        """These three are by the code of a cell."""
+
+    def _too_many(self) -> UnreadableTable:
+        return UnreadableTable(
+            f"{self._where} has more than {MAX_TYPES:,} different values, so it does not hold {self.role}s",
+            f"name another column with --{self.role}, or give --{self.role} none",
+        )
 
     def _type(self, name: str) -> EventType:
-        key, usual = key_of(name), self._usual_weight(name)
+        key, usual = key_of(name), event_weight(name) if self.role == "event" else label_weight(name)
         if self.role == "label" and name.isdecimal() and name not in ("0", "1") and key not in self._weights:
-            key = name = "above 1"  # a count of clicks has many values
+            key = name = "above 1"
         if key not in self._types:
-            if len(self._types) == MAX_TYPES:
-                raise UnreadableTable(
-                    f"{self._where} has more than {MAX_TYPES:,} different values, so it does not hold {self.role}s",
-                    f"name another column with --{self.role}, or give --{self.role} none",
-                )
-            given = self._weights.get(key, self._weights.get(OTHERS))
-            weight = usual if given is None else given
+            weight = self._weights.get(key, self._weights.get(OTHERS, usual))
             needs_item = self.role == "label" or key in self._weights or (usual == 1 and _word(name) not in _PAGES)
-            self._types[key] = EventType(name, weight, is_named=given is not None, needs_item=needs_item)
+            self._types[key] = EventType(name, weight, needs_item)
         return self._types[key]
+
+    @property
+    def keys(self) -> set[str]:
+        """Those of the types that rows have."""
+        return {key for key, one in self._types.items() if one.rows}
 
     @property
     def types(self) -> list[EventType]:
         """The most frequent first."""
-        return sorted(self._types.values(), key=lambda one: -one.rows)
+        return sorted((one for one in self._types.values() if one.rows), key=lambda one: (-one.rows, one.name))
 
-    def refuse(self, unknown: Iterable[str]) -> UnreadableTable:
-        """Return the error for types that need a weight."""
-        names = set(unknown)
-        types = [one for one in self.types if one.name in names]
-        weights, ignore = (shlex.quote(text) for text in (f"{types[0].name}=1", types[0].name))
-        cause = f"{self._where} has values that may or may not be likes: {_counted(types)}"
+    def note_unknown(self, codes: Any) -> None:
+        """`codes`: an array for rows that nothing leaves out."""
+        for code in np.flatnonzero(np.bincount(codes)).tolist():
+            self._by_code[code].is_in_the_way = self._by_code[code].weight is None
+
+    def count(self, codes: Any, is_used: Any) -> None:
+        for code, rows in enumerate(np.bincount(codes[is_used]).tolist()):
+            self._by_code[code].used += rows
+
+    def check(self) -> None:
+        """Raise UnreadableTable if rows have types that need a weight."""
+        types = [one for one in self.types if one.is_in_the_way]
+        if not types:
+            return
+        values = listed([f"{one.name[:40]} ({one.rows:,})" for one in types])
+        cause = f"{self._where} has values that may or may not be likes: {values}"
         if not self._takes_weights:
-            return UnreadableTable(cause, "give --label none, or --event none and then --weights or --ignore for the labels")
-        return UnreadableTable(
+            raise UnreadableTable(cause, "give --label none, or --event none and then --weights or --ignore for the labels")
+        weights, ignore = (shlex.quote(text) for text in (f"{types[0].name}=1", types[0].name))
+        raise UnreadableTable(
             cause,
             f"give each a weight (--weights {weights}) or leave it out (--ignore {ignore}). In both options, '{OTHERS}' stands "
             f"for all other values. To ignore the whole column, give --{self.role} none",
@@ -197,97 +216,6 @@ class EventColumn:
             parts.append(f"{one.name[:40]}: {used if one.used else f'{unused:,} left out'}")
         return f"rows by {self._column}: {', '.join(parts[:_SHOWN_TYPES]) or '(none)'}{', ...' * (len(parts) > _SHOWN_TYPES)}"
 
-    def warnings(self) -> list[str]:
-        """Return what was decided without the user."""
-        found = []
-        if absent := [name for name in self._given if name != OTHERS and key_of(name) not in self._types]:
-            found.append(f"--weights or --ignore names {listed(absent)}, but no row has that in {self._column}")
-        usual = [one for one in self.types if not one.is_named]
-        if left_out := [one for one in usual if one.weight == 0]:
-            example = shlex.quote(f"{left_out[0].name}=-1")
-            advice = f"to end this warning, name them in --ignore, or learn them as dislikes with --weights {example}"
-            if not self._takes_weights:
-                advice = "--label none keeps them"
-            found.append(
-                f"rows whose {self._column} is {_counted(left_out)} are left out, because they do not look like likes; {advice}"
-            )
-        likes = [one.name for one in usual if one.used]
-        if self.role == "label" and "above 1" in likes:
-            found.append(f"every {self._column} from 1 up is learned as one like; --weights, --ignore or --value change that")
-        elif len(likes) > 1 and not any(self._given.values()):
-            example = shlex.quote(f"{likes[0]}=1,{likes[-1]}=5")
-            found.append(
-                f"the values {listed(likes)} of {self._column} all have the weight 1; "
-                f"if some should count more, give weights such as --weights {example}"
-            )
-        return found
-
-
-def _counted(types: list[EventType]) -> str:
-    return listed([f"{one.name[:40]} ({one.rows:,})" for one in types])
-
-
-class Weigher:
-    """Weighs the rows of a table that has event types, labels or both. With both, the user's weights are for the types."""
-
-    def __init__(self, names: Mapping[str, str], file: str, weights: Weights) -> None:
-        """`names`: role -> name of its column, `event` before `label`."""
-        self.columns = [
-            EventColumn(role, name, file, None if number else weights) for number, (role, name) in enumerate(names.items())
-        ]
-        self._unknown: dict[str, set[str]] = {}
-        self._order: Any = None
-        self._state_of_order: Any = None
-        self._empty_items = ColumnReader(is_empty)
-
-    def __call__(self, items: Sequence[Any], cells: Sequence[Sequence[Any]]) -> ReadCells:
-        """Return for each row a tuple with its types, or None if it is left out. `cells`: a column for each of `columns`, and
-        perhaps one with the rows' orders."""
-        if len(cells) > len(self.columns):
-            cells = [list(map(self._state_of, cells[0], cells[-1], strict=True)), *cells[1:-1]]
-        types: list[Sequence[EventType]] = []
-        failure, count = None, len(items)
-        for column, own in zip(self.columns, cells, strict=True):
-            read = column.counted(own[:count])
-            types.append(read.values)
-            failure, count = read.failure or failure, len(read.values)
-        lacking: Sequence[bool] = [False] * count
-        if any(one.weight != 0 and not one.needs_item for one in set(types[0])):
-            lacking = self._empty_items(items).values
-        cases = list(zip(lacking, *types, strict=False))
-        outcomes = {case: case[1:] if self.is_used(case[1:], lacks_item=case[0]) else None for case in dict.fromkeys(cases)}
-        return ReadCells(list(map(outcomes.__getitem__, cases)), failure=failure)
-
-    def is_used(self, types: Sequence[EventType], *, lacks_item: bool) -> bool:
-        """Whether a row with these types is learned. Unknown types are noted for `check`."""
-        if any(one.weight == 0 for one in types):
-            return False
-        if lacks_item and not types[0].needs_item:
-            return False  # such as the start of a session
-        is_known = True
-        for column, one in zip(self.columns, types, strict=True):
-            if one.weight is None:
-                self._unknown.setdefault(column.role, set()).add(one.name)
-                is_known = False
-        return is_known
-
-    def _state_of(self, state: Any, order: Any) -> Any:
-        """Shopify writes whether an order was paid or refunded only in its first line."""
-        if order != self._order or not is_empty(state):
-            self._order, self._state_of_order = order, state
-        return self._state_of_order
-
-    def check(self) -> None:
-        """Raise UnreadableTable if rows had types that need a weight."""
-        for column in self.columns:
-            if column.role in self._unknown:
-                raise column.refuse(self._unknown[column.role])
-
-    def counts(self) -> dict[str, dict[str, dict[str, int | None]]]:
-        """Return role -> type -> its weight, and its numbers of rows."""
-        return {
-            column.role: {
-                one.name: {"weight": one.weight, "used": one.used, "left_out": one.rows - one.used} for one in column.types
-            }
-            for column in self.columns
-        }
+    def counts(self) -> dict[str, dict[str, int | None]]:
+        """Return type -> its weight, and its numbers of rows."""
+        return {one.name: {"weight": one.weight, "used": one.used, "left_out": one.rows - one.used} for one in self.types}

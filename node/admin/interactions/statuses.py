@@ -1,19 +1,23 @@
-"""Tells the user what a column of statuses holds if the reading does not use it.
-
-Every shop has its own words for an order that came to nothing, such as `wc-cancelled` or `Shipped - Returned to Seller`. So no
-word decides whether there is a warning. The user is shown the values, and judges them.
-"""
+"""What a word in a column of statuses says about its row."""
 
 import re
-import shlex
-from collections import Counter
 from collections.abc import Collection
-from typing import Any, Final
+from typing import Final
 
 from node.admin.interactions import events
 
-SHOWN_VALUES: Final = 12
-_SHOWN_CHARACTERS: Final = 40
+_AGAINST: Final = re.compile(
+    r"cancel.*|refund(s|ed)?|return(s|ed|ing)?|void(ed)?|fail(ed|ure)?|declined|rejected|denied|chargeback|fraud.*|expired|"
+    r"abandoned|unavailable|trash(ed)?|deleted|reversed|storn.*|retour.*|erstattet|annul.*|rembours.*|reembols.*|devuelt.*"
+)
+_IN_ORDER: Final = frozenset(
+    """paid pending processing processed complete completed fulfilled unfulfilled shipped unshipped shipping sent dispatched
+    delivered delivery received picked packed ready transit hold invoiced approved authorized accepted confirmed created placed
+    new open active success successful succeeded ok done finished settled captured
+    awaiting payment shipment fulfillment""".split()  # noqa: SIM905
+)
+_FILLERS: Final = frozenset({"wc", "order", "status", "to", "on", "in", "for", "out", "up", "buyer", "customer", "partially"})
+_NEGATIONS: Final = frozenset({"not", "no", "non", "none"})
 _FEW_REGIONS: Final = 12
 """Up to this number, codes of two letters may be statuses as well as regions."""
 _US_STATES: Final = frozenset(
@@ -26,72 +30,38 @@ _US_STATES: Final = frozenset(
 )
 
 
-class StatusColumn:
-    """Counts the values of an unused column of statuses, in bounded memory."""
-
-    def __init__(self, name: str, flag: str, *, is_certain: bool) -> None:
-        """`flag`: the option that would use the column, quoted for a shell. `is_certain`: whether the name can mean nothing else,
-        unlike `state` or `result`."""
-        self._name = name
-        self._flag = flag
-        self._is_certain = is_certain
-        self._cells: Counter[str] = Counter()
-        self._is_full = False
-
-    def add(self, cell: Any) -> None:
-        name = cell if type(cell) is str and cell in self._cells else events.type_of(cell)
-        if name in self._cells or len(self._cells) < events.MAX_TYPES:
-            self._cells[name] += 1
-        else:
-            self._is_full = True
-
-    def warning(self, used: str | None) -> str | None:
-        """Return the warning, or None if the column says nothing about its rows. `used`: the column of event types, if any."""
-        names = [name for name in self._cells if name != events.EMPTY]
-        if not names or (len(self._cells) == 1 and events.event_weight(names[0]) == 1):
-            return None
-        if not self._is_certain and (self._is_full or _are_regions(names) or _are_measurements(names)):
-            return None
-        found = f"{_short(self._name)} is not used, so rows are learned whatever it says: {self._counted()}"
-        if self._is_full:
-            return f"{found}. That is too many values for {self._flag}, so remove unwanted rows from the file"
-        instead = f" (in place of {_short(used)}, as only one such column can be used)" if used else ""
-        if len(self._cells) == 1 or (example := self._example(names)) is None:
-            return f"{found}. To use it, give {self._flag} with --weights or --ignore{instead}"
-        options = shlex.join(["--ignore", example, "--weights", f"{events.OTHERS}=1"])
-        return f"{found}. To leave out some{instead}, list them in --ignore, as in: {self._flag} {options}"
-
-    def _counted(self) -> str:
-        shown = ", ".join(f"{_short(name)} ({rows:,})" for name, rows in self._cells.most_common(SHOWN_VALUES))
-        others = len(self._cells) - SHOWN_VALUES
-        return f"{shown} and {'over ' * self._is_full}{others:,} more" if others > 0 else shown
-
-    def _example(self, names: Collection[str]) -> str | None:
-        """Return a value as --ignore takes it: the rarest one that does not look like a like."""
-        for name in sorted(names, key=lambda name: (_ends_like_a_like(name), self._cells[name])):
-            # A comma would end the value, and a terminal does not show control characters. Neither matters in a type's name.
-            spelling = "".join(one if one.isprintable() and one != "," else " " for one in name).strip()
-            if spelling not in ("", events.OTHERS) and events.key_of(spelling) == events.key_of(name):
-                return spelling
-        return None
+def _words(name: str) -> list[str]:
+    return re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).casefold())
 
 
-def _ends_like_a_like(name: str) -> bool:
-    return events.event_weight(re.split(r"[\W_]", name)[-1]) == 1
+def stands(status: str) -> bool | None:
+    """Return whether the order with this status stands, or None if the status does not show that. One word such as `returned`
+    is enough against it. For it, all words must be known: `Shipped - Lost in Transit` begins well, too."""
+    words = _words(status)
+    if any(map(_AGAINST.fullmatch, words)) or events.is_against(status):
+        return not _NEGATIONS.isdisjoint(words)
+    known = [word for word in words if word not in _FILLERS]
+    if status == events.EMPTY or events.event_weight(status) == 1 or (known and _IN_ORDER.issuperset(known)):
+        return True
+    if re.fullmatch(r"[2-5]0\d", status):  # of HTTP
+        return status < "400"
+    return None
 
 
-def _are_regions(names: Collection[str]) -> bool:
-    """Whether these are the states of addresses. A single other value is enough for a doubt."""
+def is_objection(value: str) -> bool | None:
+    """Return whether a value of a column such as `returned` or `refund_status` speaks against its row, or None if unclear."""
+    if value == events.EMPTY or value.casefold() == "none":
+        return False
+    if (label := events.label_weight(value)) is not None:
+        return label == 1
+    words = _words(value)
+    if any(map(_AGAINST.fullmatch, words)):
+        return _NEGATIONS.isdisjoint(words)
+    return None
+
+
+def are_something_else(names: Collection[str]) -> bool:
+    """Whether the values of a column such as `state` or `result` are regions or measurements."""
     if all(events.key_of(name) in _US_STATES for name in names):
         return True
-    return len(names) > _FEW_REGIONS and all(re.fullmatch("[A-Z]{2}", name) for name in names)
-
-
-def _are_measurements(names: Collection[str]) -> bool:
-    return len(names) > SHOWN_VALUES and all(re.fullmatch(r"[-+]?[\d.,]+", name) for name in names)
-
-
-def _short(text: str) -> str:
-    """Return a text for a message of one line. Whoever prints the message spells out other control characters."""
-    line = " ".join(text.split())
-    return line if len(line) <= _SHOWN_CHARACTERS else line[:_SHOWN_CHARACTERS] + "..."
+    return len(names) > _FEW_REGIONS and all(stands(name) is None or len(name) == 2 for name in names)

@@ -7,8 +7,9 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final, get_origin
 
-from node.admin.tables.readers import Format, open_table
+from node.admin.tables.readers import open_table
 from node.admin.tables.source import UnreadableTable
+from node.admin.tables.table import Format
 from node.admin.tables.table_files import CSV, PARQUET
 from node.formats import check_version
 from node.io.durable_file import is_half_replaced, sync_folder
@@ -109,7 +110,7 @@ def _is_exported(path: Path) -> bool:
     first = _FIRST_COLUMNS[path.stem]
     try:
         with ExitStack() as stack:
-            table = open_table(path, Format(header=True), lambda columns: "id" in columns, stack, lambda share: None)
+            table = open_table(path, Format(header=True), [frozenset({"id"})], stack, lambda share: None)
             return table.columns[: len(first)] == first
     except UnreadableTable:
         return False

@@ -1,6 +1,7 @@
 """Reads and checks a table of factors that were trained elsewhere, or that `export` has written."""
 
 import hashlib
+import json
 import re
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -12,12 +13,16 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from node import escape
-from node.admin.interactions.reader import Step, title_of
+from node.admin.interactions.lookups import title_of
+from node.admin.interactions.steps import Step
 from node.admin.model.export_folder import ITEMS, USERS, read_facts
-from node.admin.tables.cells import EXACT_IDS_ADVICE, BadCell, Ids
+from node.admin.tables.cells import BadCell, check_decoded
+from node.admin.tables.ids import EXACT_IDS_ADVICE, Ids
 from node.admin.tables.placeholders import may_be_total
-from node.admin.tables.readers import Format, open_table
+from node.admin.tables.readers import open_table
 from node.admin.tables.source import UnreadableTable, listed
+from node.admin.tables.table import Format
+from node.admin.tables.text import ENCODING_ADVICE
 from node.ranking.batches import LARGEST_FACTOR
 from node.ranking.commands import MAX_COUNT, MAX_TITLE_BYTES
 from node.ranking.ids import Id
@@ -59,7 +64,11 @@ class FactorFile:
         self.hidden: list[Id] = []
         self.width = 0
         """Number of factors in a row."""
-        self._source = source = open_table(path, Format(header=True), _has_id, stack, lambda share: None)
+        with step(f"reading {table}") as watch:
+            self._source = source = open_table(path, Format(header=True), [frozenset({"id"})], stack, watch)
+        if source.malformed:
+            rows = source.malformed[0]
+            raise UnreadableTable(f"{source.name}, {source.row_name} {rows.first[0]}: {rows.why}. Nothing was loaded")
         self._decimal_mark = ""
         self.name = source.name
         self._file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
@@ -79,15 +88,15 @@ class FactorFile:
         self.ignored = [written for written, name in zip(source.columns, names, strict=True) if name not in self._used]
 
         # `export` writes the model's own ids, among which `NULL` or `401.0` may be. All others are read as `import` reads them.
-        sample = [row[0] for row in source.sample([names.index("id"), names.index(self._vector[0])])]
-        self._identity_of = Ids("id", sample, exact=self.facts is not None)
+        ids = [cell for _, (cell,) in source.rows([names.index("id")])]
+        self._identity_of = Ids("id", ids, exact=self.facts is not None)
         self._is_guarded = bool(source.separator) and not (self.facts and self.facts.exact)
-        with step(f"reading {table}") as watch:
+        with step(f"checking {table}") as watch:
             pack = msgpack.Packer().pack
             for count, row in enumerate(self._rows()):
                 self._file.write(pack(row))
                 if not count % CHUNK_ROWS:
-                    watch(source.share_read)
+                    watch(count / len(ids))
 
     def chunks(self, size: int) -> Iterator[tuple[FactorRow, ...]]:
         """Yield all rows, `size` at a time."""
@@ -108,23 +117,24 @@ class FactorFile:
 
     def _rows(self) -> Iterator[FactorRow]:
         source = self._source
-        for number, cells in source.rows([self._names.index(name) for name in self._used]):
+        for rowid, cells in source.rows([self._names.index(name) for name in self._used]):
             try:
-                if isinstance(cells, str):
-                    raise BadCell(source.malformed)
                 row = dict(zip(self._used, cells, strict=True))
                 try:
                     identity = self._identity_of(self._unguarded(row["id"]))
                 except BadCell as error:
                     raise BadCell(f"the id {_without_option(str(error))}") from None
+                if rowid == source.end - 1 and self.facts is None and may_be_total(str(identity)):
+                    raise BadCell("the last row has sums")
                 if identity in self.ids:
                     raise BadCell(f"the id {identity!r} has an earlier row, too")
                 checked = self._checked(identity, row)
             except BadCell as error:
                 why = str(error)
-                if not isinstance(cells, str) and may_be_total(str(cells[0])):
+                if may_be_total(str(cells[0])):
                     why = f"{cells[0]!r} seems to mark a row of sums; remove that row"
-                raise UnreadableTable(f"{self.name}, {source.row_name} {number}: {why}. Nothing was loaded") from None
+                where = f"{self.name}, {source.row_name} {source.locate(rowid)}"
+                raise UnreadableTable(f"{where}: {why}. Nothing was loaded") from None
             self.ids.add(identity)
             if checked.is_hidden:
                 self.hidden.append(identity)
@@ -148,6 +158,11 @@ class FactorFile:
         return escape.from_spreadsheet(cell) if self._is_guarded and cell else cell
 
     def _title(self, cell: Any) -> str:
+        try:
+            check_decoded(cell or "")
+        except BadCell as error:
+            raise BadCell(f"the title {_without_option(str(error))}") from None
+
         # An exported title may be `NULL`, or have spaces around it. One that the model would refuse was edited later.
         is_exported = self.facts is not None and isinstance(cell, str) and "\0" not in cell
         if is_exported and cell == cell.encode(errors="replace")[:MAX_TITLE_BYTES].decode(errors="ignore"):
@@ -168,8 +183,8 @@ class FactorFile:
         name = self._vector[0]
         if name not in _VECTOR:
             vector = [self._number(name, row[name]) for name in self._vector]
-        elif isinstance(row[name], list) and row[name]:
-            vector = [self._number(name, cell) for cell in row[name]]
+        elif cells := _elements(row[name]):
+            vector = [self._number(name, cell) for cell in cells]
         else:
             raise BadCell(f"{name} is not a list of numbers")
         if self.width not in (0, len(vector)):
@@ -200,8 +215,8 @@ class FactorFile:
 
     @property
     def warnings(self) -> list[str]:
-        """Which ids were corrected or look damaged."""
-        return [f"{self.name}, {_without_option(note)}" for note in self._identity_of.notes.values()]
+        """Which ids were corrected."""
+        return [f"{self.name}, {_without_option(note)}" for note in self._identity_of.notes]
 
     @property
     def widest(self) -> int:
@@ -216,8 +231,18 @@ def _is_hidden(cell: Any) -> bool:
     return _TRUTH.get(text, False)
 
 
+def _elements(cell: str | None) -> list[Any]:
+    """Return the elements of a JSON list, or none if the cell is no such list."""
+    try:
+        found = json.loads(cell or "")
+    except ValueError, RecursionError:
+        return []
+    return found if isinstance(found, list) else []
+
+
 def _without_option(text: str) -> str:
     """Replace advice that is only for `import`."""
+    text = text.replace(ENCODING_ADVICE, "save the file as UTF-8")
     return text.replace(EXACT_IDS_ADVICE, "ids are taken as they are beside the model.json of an export")
 
 
@@ -230,10 +255,6 @@ def _in_lower_case(columns: Sequence[str]) -> list[str]:
         is_stray_number = re.fullmatch("[UVP][0-9]+", name) and f"{name[0]}0" not in stripped
         names.append(written if is_stray_number or name.casefold() in columns else name.casefold())
     return names
-
-
-def _has_id(columns: Sequence[str]) -> bool:
-    return "id" in _in_lower_case(columns)
 
 
 def check_fit(files: Sequence[FactorFile], factors: int) -> None:

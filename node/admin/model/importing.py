@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 import trio
 
-from node.admin.interactions.reader import Interaction
+from node.admin.interactions.rows import Interaction
 from node.io.client.client import Client
 from node.io.client.commands import PendingCommand
 from node.io.client.feed import Feed

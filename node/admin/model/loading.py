@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from node.admin.errors import FAILED, ClusterError
-from node.admin.interactions.reader import Step
+from node.admin.interactions.steps import Step
 from node.admin.model import loaded_settings
 from node.admin.model.export_folder import ITEMS, MODEL_FILE, RESCUED, USERS, Facts, files_in, read_facts
 from node.admin.model.factors import CHUNK_ROWS, FactorFile, FactorRow, check_fit

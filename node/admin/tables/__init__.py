@@ -1,6 +1,6 @@
-"""Reads tables as people have them, row by row and in constant memory.
+"""Reads tables as people have them. DuckDB parses the files, and keeps the cells in bounded memory.
 
-Start with `readers.py`. A format is recognised by the content of a file, not by its name. `source.py` unpacks the bytes,
-`delimited.py` decodes and splits text, `nested.py` reads JSON Lines and Parquet, `parts.py` joins several files, and `cells.py`
-understands ids, numbers and times. `table_files.py` writes tables.
+Start with `readers.py`, which makes a `Table` of one or several files (`parts.py`). A format is recognised by the content of a
+file, not by its name. `source.py` unpacks the bytes, `grids.py` reads CSV and workbooks, and `nested.py` JSON Lines and Parquet.
+Every cell is a text at first. `ids.py`, `numbers.py` and `times.py` understand them. `table_files.py` writes tables.
 """

@@ -1,254 +1,178 @@
 """JSON Lines and Parquet, whose rows may have objects in them.
 
 Each field of an object is a column, named by its path: `user.id`. The fields of a list of objects are columns, too:
-`items[].sku`. If one of them is read, each element of the list gives a row.
+`items[].sku`. The cell of such a column is a JSON list, until `Table.spread` makes a row of each element.
 """
 
 import json
-from collections.abc import Callable, Iterator, Sequence
-from importlib.util import find_spec
+import shutil
+from collections.abc import Iterator
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-lazy import pyarrow
-lazy from pyarrow import compute, parquet, types
-
-from node.admin.tables.batch import Batch
-from node.admin.tables.cells import RoundedFloat
-from node.admin.tables.delimited import read_lines
+from node.admin.tables.database import Database, QueryError, literal, literals
 from node.admin.tables.source import Source, UnreadableTable
-from node.admin.tables.table import MAX_COLUMNS, SAMPLE, Row, Table
+from node.admin.tables.table import EXAMPLES, MAX_COLUMNS, InvalidRows, Location, Part
+from node.admin.tables.text import MAX_LINE_BYTES, write_copy
 
-BATCH: Final = 4096
-"""Number of rows of a Parquet file that are decoded together."""
 MAX_DEPTH: Final = 8
-"""Maximum steps of a path."""
-MAX_MAP_KEYS: Final = 1000
-_EACH: Final = None
-
-type FieldPath = tuple[str | None, ...]
-"""The keys that lead to a value. `_EACH` stands for the elements of a list; a path goes through at most one."""
-
-
-def _name(path: FieldPath) -> str:
-    return "".join("[]" if key is _EACH else f".{key}" for key in path)[1:]
+"""Maximum steps of a path. What lies deeper stays JSON."""
+MAX_KEYS: Final = 1000
+"""An object within a row that has more different keys is keyed by ids, and stays JSON."""
+_EXACT_BELOW: Final = {"FLOAT": 1 << 24, "DOUBLE": 10**15}
+"""Type -> the size from which its numbers may be integers that have lost digits."""
 
 
-def _common_list(table: Table, paths: Sequence[FieldPath]) -> FieldPath:
-    """Return the path of the list whose elements are the rows, or an empty one. Raises UnreadableTable."""
-    lists = list(dict.fromkeys(path[: path.index(_EACH)] for path in paths if _EACH in path))
-    if len(lists) > 1:
-        raise UnreadableTable(
-            f"{table.name}: the columns are in different lists, {_name(lists[0])} and {_name(lists[1])}",
-            "choose columns of one list with --item and the other options",
-        )
-    return lists[0] if lists else ()
+class _Field(NamedTuple):
+    """A value within a JSON document."""
+
+    path: tuple[str, ...]
+    in_element: tuple[str, ...] | None = None
+    """If `path` leads to a list of objects, the path within each of them."""
+
+    @property
+    def name(self) -> str:
+        return ".".join(self.path) + ("" if self.in_element is None else f"[].{'.'.join(self.in_element)}")
+
+    def cell(self, extracted: str) -> str:
+        """Return SQL for the cell, given SQL for the text at `path`."""
+        if self.in_element is None:
+            return f"nullif({extracted}, '')"
+        value = f"nullif(json_extract_string(element, {literal(_pointer(self.in_element))}), '')"
+        return f"to_json([{value} FOR element IN json_extract({extracted}, '$[*]')])::VARCHAR"
 
 
-def _at(value: Any, path: FieldPath, element: Any = None) -> Any:
-    """Return the value at a path, or None. `element` stands for `_EACH`."""
-    for key in path:
-        if key is _EACH:
-            value = element
-        elif type(value) is dict:
-            value = value.get(key)
-        else:
-            value = None
-    return value
+def _pointer(path: tuple[str, ...]) -> str:
+    return "".join("/" + key.replace("~", "~0").replace("/", "~1") for key in path)
 
 
-class JsonLines(Table):
+def _fields(structure: Any, path: tuple[str, ...], *, in_list: bool = False) -> Iterator[_Field]:
+    """Yield the fields below a path. `structure`: what DuckDB's `json_group_structure` has found there."""
+    is_object = isinstance(structure, dict) and (not path or len(structure) <= MAX_KEYS)
+    is_list_of_objects = isinstance(structure, list) and isinstance(structure[0], dict)
+    if is_object and len(path) < MAX_DEPTH:
+        for key, inner in structure.items():
+            yield from _fields(inner, (*path, key), in_list=in_list)
+    elif is_list_of_objects and not in_list and len(structure[0]) <= MAX_KEYS:
+        for field in _fields(structure[0], (), in_list=True):
+            yield _Field(path, field.path)
+    else:
+        yield _Field(path)
+
+
+def _structure(name: str, database: Database, query: str) -> Any:
+    """Reads all documents, because the last may be the first with some key. `query` has them as `document`."""
+    try:
+        return json.loads(database.value(f"SELECT json_group_structure(document::JSON) FROM ({query})") or "null")
+    except RecursionError:
+        raise UnreadableTable(f"{name}: a row is nested too deeply") from None
+
+
+def _extracted(document: str, fields: list[_Field]) -> str:
+    """Return SQL for a list with the texts at the paths of the fields. It parses each document only once."""
+    return f"json_extract_string({document}, {literals(_pointer(field.path) for field in fields)})"
+
+
+class JsonLines(Part):
     row_name = "line"
     has_fixed_columns = False
-    malformed = "the line is not a JSON object, or is nested too deeply"
 
-    def __init__(self, source: Source, encoding: str, watch: Callable[[float], None]) -> None:
-        """Reads the whole file, because the last line may be the first with some key."""
+    def __init__(self, name: str, blocks: Iterator[str], database: Database) -> None:
+        """`blocks`: from `text.decoded`. Raises UnreadableTable."""
+        super().__init__(name)
+        self._database = database
+        self._copy = database.new_path()
+        self._lines = write_copy((block.replace("\x01", "\x02") for block in blocks), self._copy)  # neither is valid JSON
+        self._all = (
+            f"read_csv({literal(str(self._copy))}, auto_detect = false, header = false, new_line = '\\n', delim = '\x01', "
+            f"quote = '', escape = '', compression = 'none', hive_partitioning = false, max_line_size = {MAX_LINE_BYTES}, "
+            f"buffer_size = {MAX_LINE_BYTES}, columns = {{document: 'VARCHAR'}})"
+        )
+        self._is_object = "coalesce(starts_with(ltrim(document, e' \\t'), '{') AND json_valid(document), false)"
+        self._objects = f"SELECT document FROM {self._all} WHERE {self._is_object}"
+        self._skipped: list[int] = []
+        """The numbers of the lines without an object."""
+
+        structure = _structure(name, database, self._objects)
+        if not isinstance(structure, dict):
+            raise UnreadableTable(f"{name}, line 1: the line is not a JSON object, or is nested too deeply")
+        self._fields = list(islice(_fields(structure, ()), MAX_COLUMNS + 1))
+        if len(self._fields) > MAX_COLUMNS:
+            raise UnreadableTable(f"{name}: more than {MAX_COLUMNS:,} different keys")
+        self.columns = [field.name for field in self._fields]
+
+    def query(self) -> str:
+        cells = (f"{field.cell(f'texts[{place + 1}]')} AS c{place}" for place, field in enumerate(self._fields))
+        return f"SELECT {', '.join(cells)} FROM (SELECT {_extracted('document', self._fields)} AS texts FROM ({self._objects}))"
+
+    def check(self, rows: str, count: int) -> list[int]:
+        if count == self._lines:
+            return []
+        others = f"SELECT ordinality, left(document, 200) FROM {self._all} WITH ORDINALITY WHERE NOT {self._is_object}"
+        for number, line in self._database.rows(f"{others} ORDER BY ordinality"):
+            self._skipped.append(number)
+            if text := (line or "").strip():
+                self.malformed = self.malformed or InvalidRows("the line is not a JSON object", text)
+                self.malformed.count += 1
+                self.malformed.first += [Location(number)][: EXAMPLES - len(self.malformed.first)]
+        return []
+
+    def number(self, index: int) -> int:
+        number = index + 1
+        for skipped in self._skipped:
+            number += skipped <= number
+        return number
+
+    def close(self) -> None:
+        self._copy.unlink()
+
+
+class Parquet(Part):
+    def __init__(self, source: Source, database: Database) -> None:
+        """Raises UnreadableTable."""
         super().__init__(source.name)
-        self._source = source
-        self._encoding = encoding
-        self._paths = self._find_paths(watch)
-        self.columns = [_name(path) for path in self._paths]
-        if not self.columns:
-            raise UnreadableTable(f"{self.name}, line 1: {self.malformed}")
-
-    @property
-    def share_read(self) -> float:
-        return self._source.share_read
-
-    def _find_paths(self, watch: Callable[[float], None]) -> list[FieldPath]:
-        has_value: dict[FieldPath, bool] = {}
-        early = 0
-        for count, (_, found) in enumerate(self._objects()):
-            if not count % BATCH:
-                watch(self.share_read)
-            if isinstance(found, dict):
-                _collect(found, (), has_value)
-            if count < SAMPLE:
-                early = len(has_value)
-            if len(has_value) > MAX_COLUMNS:
-                self.notes.append(f"there are over {MAX_COLUMNS:,} different keys; those that appear later are not read")
-                break
-        late = set(islice(has_value, early, None))
-        # An object that is null or empty in some rows is no column itself.
-        parents = {path[:length] for path in has_value for length in range(1, len(path))}
-        paths = [path for path, filled in has_value.items() if filled or path not in parents]
-        self.late_columns = {place for place, path in enumerate(paths) if path in late}
-        return paths
-
-    def _objects(self) -> Iterator[tuple[int, dict[str, Any] | str]]:
-        for number, line in enumerate(read_lines(self._source, self._encoding), 1):
-            try:
-                found = json.loads(line)
-            except ValueError, RecursionError:
-                found = None
-            if type(found) is dict:
-                yield number, found
-            elif line.strip():
-                yield number, line.strip()
-
-    def rows(self, columns: Sequence[int]) -> Iterator[Row]:
-        paths = [self._paths[column] for column in columns]
-        keys = [self.columns[column] for column in columns]
-        is_flat = all(len(path) == 1 for path in paths)
-        list_path = _common_list(self, paths)
-        for number, found in self._objects():
-            if isinstance(found, str):
-                yield number, found
-            elif is_flat:
-                yield number, tuple(map(found.get, keys))
-            else:
-                elements = _at(found, list_path)
-                for element in elements if type(elements) is list and elements else [None]:
-                    yield number, [_at(found, path, element) for path in paths]
-
-
-def _collect(fields: dict[str, Any], parent: FieldPath, has_value: dict[FieldPath, bool]) -> None:
-    """Add the paths of an object to `has_value`: path -> whether it was ever more than null or empty."""
-    for key, value in fields.items():
-        path = (*parent, key)
-        kind = type(value)
-        if value is None or (not value and (kind is dict or kind is list)):
-            has_value.setdefault(path, False)
-        elif kind is dict and len(path) < MAX_DEPTH:
-            _collect(value, path, has_value)
-        elif kind is list and type(value[0]) is dict and _EACH not in path:
-            for element in value:
-                if type(element) is dict:
-                    _collect(element, (*path, _EACH), has_value)
-        else:
-            has_value[path] = True
-
-
-class Parquet(Table):
-    def __init__(self, source: Source) -> None:
-        super().__init__(source.name)
-        if find_spec("pyarrow") is None:
-            raise UnreadableTable(
-                f"{self.name}: Parquet needs the package pyarrow, the optional extra `tables`: "
-                "pip install pyarrow; CSV needs no package"
-            )
-        self._errors: tuple[type[Exception], ...] = (pyarrow.ArrowException, OSError, ValueError, OverflowError, KeyError)
-        self._read = 0
+        self._copy = database.new_path()
+        with source.opened() as stream, self._copy.open("wb") as copy:
+            shutil.copyfileobj(stream, copy)
+        self._file = f"read_parquet({literal(str(self._copy))}, hive_partitioning = false)"
         try:
-            # Without these two options, whole row groups are read ahead, and memory grows with the file.
-            self._file: Any = parquet.ParquetFile(source.unpacked(), buffer_size=1 << 20, pre_buffer=False)
-            self._paths = [*self._leaves((field.name,), field.type) for field in self._file.schema_arrow]
-        except self._errors as error:
-            raise UnreadableTable(f"{self.name}: not a Parquet file: {error}") from None
-        self.columns = [_name(path) for path in self._paths]
+            schema = database.rows(f"SELECT column_name, column_type FROM (DESCRIBE FROM {self._file})")
+        except QueryError, OSError:
+            raise UnreadableTable(f"{self.name}: not a Parquet file, or an incomplete one") from None
 
-    def _leaves(self, path: FieldPath, kind: Any) -> Iterator[FieldPath]:
-        is_list = types.is_list(kind) or types.is_large_list(kind)
-        if len(path) >= MAX_DEPTH:
-            yield path
-        elif types.is_struct(kind):
-            for field in kind:
-                yield from self._leaves((*path, field.name), field.type)
-        elif types.is_map(kind) and types.is_string(kind.key_type) and (keys := self._keys_of_map(path)):
-            for key in keys:
-                yield from self._leaves((*path, key), kind.item_type)
-        elif is_list and types.is_struct(kind.value_type) and _EACH not in path:
-            yield from self._leaves((*path, _EACH), kind.value_type)
-        else:
-            yield path
-
-    def _keys_of_map(self, path: FieldPath) -> list[str]:
-        """Reads the whole column, because the schema does not have the keys. Returns none if they are too many for columns."""
-        keys: dict[str, None] = {}
-        for batch in self._file.iter_batches(BATCH, columns=[path[0]]):
-            keys.update(dict.fromkeys(_array(batch, path).keys.unique().to_pylist()))
-            if len(keys) > MAX_MAP_KEYS:
-                return []
-        return list(keys)
-
-    @property
-    def share_read(self) -> float:
-        return self._read / max(1, int(self._file.metadata.num_rows))
-
-    def rows(self, columns: Sequence[int]) -> Iterator[Row]:
-        paths = [self._paths[column] for column in columns]
-        for cells, lengths in self._decoded(paths):
-            if lengths is None:
-                yield from enumerate(zip(*cells, strict=True), self._read + 1)
-            else:
-                yield from self._elements(lengths, paths, cells)
-
-    def batches(self, columns: Sequence[int]) -> Iterator[Batch]:
-        paths = [self._paths[column] for column in columns]
-        if _common_list(self, paths):
-            yield from super().batches(columns)
-            return
-        for cells, _ in self._decoded(paths):
-            yield Batch(range(self._read + 1, self._read + 1 + len(cells[0])), [*cells])
-
-    def _decoded(self, paths: Sequence[FieldPath]) -> Iterator[tuple[list[list[Any]], list[int | None] | None]]:
-        """Yield the cells of some rows for each path, and the length of each row's list if a path goes through one."""
-        self._read = 0
-        list_path = _common_list(self, paths)
-        try:
-            for batch in self._file.iter_batches(BATCH, columns=list(dict.fromkeys(path[0] for path in paths))):
-                cells = [self._values(_array(batch, path)) for path in paths]
-                yield cells, _array(batch, list_path).value_lengths().to_pylist() if list_path else None
-                self._read += batch.num_rows
-        except self._errors as error:
-            raise UnreadableTable(f"{self.name}: cannot be read after row {self._read}: {error}") from None
-
-    def _elements(self, lengths: list[int | None], paths: Sequence[FieldPath], cells: list[list[Any]]) -> Iterator[Row]:
-        """Yield a row for each element of a list. `cells` has a value for each element if its path goes through the list."""
-        in_list = [_EACH in path for path in paths]
-        start = 0
-        for row, length in enumerate(lengths):
-            number = self._read + row + 1
-            if not length:
-                yield number, [None if inside else column[row] for inside, column in zip(in_list, cells, strict=True)]
+        self._cells: list[str] = []
+        for place, (name, kind) in enumerate(schema):
+            column = f"#{place + 1}"
+            if not kind.startswith(("STRUCT", "MAP")):
+                self.columns.append(name)
+                self._cells.append(_as_text(column, kind))
                 continue
-            for element in range(start, start + length):
-                yield number, [column[element if inside else row] for inside, column in zip(in_list, cells, strict=True)]
-            start += length
+            document = f"json_object({literal(name)}, {column})"
+            structure = _structure(self.name, database, f"SELECT {document} AS document FROM {self._file}")
+            fields = [field for field in _fields(structure, ()) if field.path]
+            self.columns += [field.name for field in fields]
+            self._cells += [field.cell(f"{_extracted(document, fields)}[{at + 1}]") for at, field in enumerate(fields)]
 
-    def _values(self, column: Any) -> list[Any]:
-        if pyarrow.types.is_timestamp(column.type):  # Python's times have no nanoseconds, and zones would need a database
-            column = column.cast(pyarrow.timestamp("us"), safe=False)
-        elif pyarrow.types.is_float32(column.type):  # 3.7 is 3.70000005 otherwise
-            numbers = [None if text is None else float(text) for text in column.cast(pyarrow.string()).to_pylist()]
-            return self._marked(numbers, exact_below=1 << 24)
-        elif pyarrow.types.is_float16(column.type):
-            return self._marked(column.to_pylist(), exact_below=1 << 11)
-        values: list[Any] = column.to_pylist()
-        return values
+    def query(self) -> str:
+        return f"SELECT {', '.join(f'{cell} AS c{place}' for place, cell in enumerate(self._cells))} FROM {self._file}"
 
-    def _marked(self, numbers: list[Any], exact_below: int) -> list[Any]:
-        return [RoundedFloat(number) if number and abs(number) >= exact_below else number for number in numbers]
+    def close(self) -> None:
+        self._copy.unlink()
 
 
-def _array(batch: Any, path: FieldPath) -> Any:
-    array = batch.column(path[0])
-    for key in path[1:]:
-        if key is _EACH:
-            array = array.flatten()
-        elif types.is_map(array.type):
-            array = compute.map_lookup(array, key, "last")
-        else:  # unlike `field`, `flatten` makes a field null where its struct is null
-            array = array.flatten()[array.type.get_field_index(key)]
-    return array
+def _as_text(column: str, kind: str) -> str:
+    """Return SQL for the text of a column of this type. A number that may have lost digits gets an exponent, by which `ids.py`
+    and `times.py` know it."""
+    if kind.endswith("]"):
+        return f"to_json({column})::VARCHAR"
+    if kind == "BLOB":
+        return f"nullif(coalesce(try(decode({column})), try({column}::UUID)::VARCHAR, {column}::VARCHAR), '')"
+    if kind.startswith("DECIMAL"):
+        return f"regexp_replace({column}::VARCHAR, '\\.0*$|(\\.\\d*[1-9])0+$', '\\1')"
+    if kind in _EXACT_BELOW:
+        pattern = "%.5e" if kind == "FLOAT" else "%.16e"
+        return (
+            f"CASE WHEN isnan({column}) THEN NULL WHEN abs({column}) >= {_EXACT_BELOW[kind]} THEN printf('{pattern}', {column})"
+            f" WHEN {column} = trunc({column}) THEN {column}::BIGINT::VARCHAR ELSE {column}::VARCHAR END"
+        )
+    return f"nullif({column}::VARCHAR, '')"

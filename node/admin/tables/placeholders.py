@@ -40,9 +40,14 @@ def is_missing(text: str) -> bool:
     return text.startswith(("00000000", "{")) and _ZEROS.fullmatch(text) is not None
 
 
-def may_be_missing(text: str) -> bool:
-    """Whether a text often stands for "no value" or for a number that was too large, but may also be a real id."""
-    return text in _SENTINELS or text.lower() in _WORDS
+def is_sentinel(text: str) -> bool:
+    """Whether a number is one that programs write for "no value", or for a number that was too large."""
+    return text in _SENTINELS
+
+
+def is_nobody(text: str) -> bool:
+    """Whether a text stands for a user who is not known. As the title of an item, it may be real."""
+    return text.lower() in ("unknown", "anonymous", "guest")
 
 
 def may_be_total(text: str) -> bool:

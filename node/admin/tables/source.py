@@ -1,6 +1,5 @@
 """The bytes of a table: from a file, a pipe or standard input; compressed, or in an archive."""
 
-import codecs
 import importlib
 import shutil
 import sys
@@ -50,10 +49,6 @@ _UNSUPPORTED: Final = {
     b"ARROW1": "an Arrow (Feather) file; save it as Parquet",
     b"%PDF-": "a PDF document, not a table",
 }
-_MARKS: Final = (
-    (codecs.BOM_UTF32_LE, "utf-32"), (codecs.BOM_UTF32_BE, "utf-32"), (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"), (codecs.BOM_UTF8, "utf-8-sig"),
-)  # fmt: skip
 _USUAL_MEMBERS: Final = ("ratings.csv", "ratings.dat", "u.data", "bx-book-ratings.csv", "events.csv", "user_artists.dat")
 """The files with the interactions in the archives of well-known data sets."""
 
@@ -203,17 +198,6 @@ class Source:
         self.member = found[0]
         self.name = f"{self.name} ({self.member})"
         return self.member
-
-
-def unicode_encoding(head: bytes) -> str | None:
-    """Return the encoding that the first bytes of a text show by a byte-order mark, or by the zeros of UTF-16."""
-    for mark, encoding in _MARKS:
-        if head.startswith(mark):
-            return encoding
-    for zeros, encoding in ((head[1::2], "utf-16-le"), (head[::2], "utf-16-be")):
-        if len(head) // 4 < zeros.count(0) >= 0.9 * head.count(0):
-            return encoding
-    return None
 
 
 def listed(names: Sequence[object]) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 from node.admin.tables.source import UnreadableTable
 from sim.check.general import Op, Outcome, Verdict, check_history, verify
 from sim.check.general.operations import typed
-lazy from node.admin.tables import cells
+lazy from node.admin.tables.times import read_times
 
 type Time = int | float
 
@@ -19,11 +19,9 @@ def to_times(written: Sequence[Any]) -> list[Time | None]:
     times = [_to_time(each) for each in written]
     dates = {place: each for place, each in enumerate(written) if times[place] is None and type(each) is str and len(each) < 100}
     if dates:
-        texts = list(dates.values())
-        with contextlib.suppress(cells.BadCell, UnreadableTable):
-            microseconds = cells.Times("", texts[:100], None, lambda: texts)
-            for place, text in dates.items():
-                times[place] = microseconds(text) / 1e6
+        with contextlib.suppress(UnreadableTable):
+            for place, time_us in zip(dates, read_times(list(dates.values())), strict=True):
+                times[place] = None if time_us is None else time_us / 1e6
     return times
 
 

@@ -13,7 +13,6 @@ from node.admin.errors import ClusterError
 from node.admin.interactions.reader import Survey
 from node.admin.tables.source import UnreadableTable
 from node.io.file_lookup import exists
-from node.io.terminal import echo
 from node.ranking import ModelSettings
 from node.ranking.settings import FORGETTING_KEY, MODEL, RULES, STEADY_FORGETTING
 from node.ranking.switching import split_model, split_rules
@@ -110,7 +109,7 @@ def evaluate(
     try:
         with ExitStack() as stack:
             survey = read(file, reading, stack)
-            name = survey.file.table.name
+            name = survey.table.name
             tried = {label: model.settings and _with_room(model.settings, survey) for label, model in models.items()}
             _describe(survey, skip_invalid)
             trial = Trial(chain.from_iterable(survey.rows.chunks()), questions)
@@ -120,15 +119,15 @@ def evaluate(
         raise ClusterError(str(error)) from None
     except DataError as error:
         raise ClusterError(f"{name}: {error}") from None
-    warnings = list(survey.warnings)
+    notes = []
     if result.users_asked < FEW_USERS:
-        warnings.append(f"only {result.users_asked} users were asked, which is too few for reliable intervals")
+        notes.append(f"only {result.users_asked} users were asked, which is too few for reliable intervals")
     for label, share in result.faded_votes.items():
         if share >= floods.MANY:
-            warnings.append(f"{label}: {floods.warning(share, '--compare allowance=65536 shows the quality without the rule')}")
-    for warning in warnings[len(survey.warnings) :]:
-        echo(f"warning: {warning}", err=True)
+            notes.append(f"{label}: {floods.warning(share, '--compare allowance=65536 shows the quality without the rule')}")
     _show(result)
+    for note in notes:
+        say(note)
     if not no_plot:
         draw(result, Path(name).name, plot)
         say(f"plot: {plot}")
@@ -139,9 +138,9 @@ def evaluate(
         "file": str(file),
         **asdict(result),
         "settings": {label: settings and settings.to_table() for label, settings in tried.items()},
-        "types": survey.weigher.counts() if survey.weigher else {},
-        "skipped": survey.file.skipped_rows,
-        "warnings": warnings,
+        "types": survey.facts()["types"],
+        "skipped": survey.skipped_rows,
+        "warnings": survey.notes + notes,
         "plot": None if no_plot else str(plot),
         "verdict": result.verdict(result.scores[0]),
         **advice,
@@ -149,28 +148,24 @@ def evaluate(
 
 
 def _with_room(settings: ModelSettings, survey: Survey) -> ModelSettings:
-    """Raise the default limits as far as the file needs, and warn that a cluster needs that, too."""
-    for name, count in (("max_users", len(survey.users)), ("max_items", len(survey.items))):
+    """Raise the default limits as far as the file needs, and note that."""
+    for name, count in (("max_users", survey.rows.user_count), ("max_items", survey.rows.item_count)):
         if getattr(settings, name) == getattr(ModelSettings(), name) < count:
             settings = settings.changed({name: count})
-            if (
-                warning := f"a cluster needs the setting {name}={count} or more for this file, or expire=1"
-            ) not in survey.warnings:
-                survey.warnings.append(warning)
+            note = f"the model is tried with {name}={count}, because the default is too low for this file"
+            if note not in survey.notes:
+                survey.notes.append(note)
     return settings
 
 
 def _describe(survey: Survey, skip_invalid: bool) -> None:
     """Say how the file was understood. Raises UnreadableTable."""
-    file = survey.file
-    if file.skipped and not skip_invalid:
-        raise UnreadableTable(f"{file.table.name}: {'; '.join(file.reasons())}. With --skip-invalid, the other rows are used")
+    if survey.skipped_rows and not skip_invalid:
+        raise UnreadableTable(f"{survey.table.name}: {'; '.join(survey.reasons())}. With --skip-invalid, the other rows are used")
     if "time" not in survey.roles:
-        survey.warnings.append("no column has times, so the rows must be in the order in which they happened; else give --time")
-    for line in survey.describe():
+        survey.notes.append("no column has times, so the rows are taken in the order of the file")
+    for line in survey.describe() + survey.notes:
         say(line)
-    for warning in survey.warnings:
-        echo(f"warning: {warning}", err=True)
 
 
 def _show(result: Evaluation) -> None:

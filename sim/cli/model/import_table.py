@@ -1,6 +1,7 @@
 """The command `import` of `ridethrough model`."""
 
 import gc
+import hashlib
 import sys
 import time
 from collections.abc import Callable
@@ -10,15 +11,17 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+import msgpack
 import trio
 
 from node.admin import progress
 from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
-from node.admin.interactions.columns import ROLES
-from node.admin.interactions.reader import CHUNK, ReadOptions, Rows, Survey
+from node.admin.interactions.options import ReadOptions
+from node.admin.interactions.reader import Survey
+from node.admin.interactions.rows import CHUNK, Rows
 from node.admin.model import requests
-from node.admin.model.import_notes import ImportNote, Notebook, hash_of
+from node.admin.model.import_notes import ImportNote, Notebook
 from node.admin.model.importing import (
     Importer,
     ImportStopped,
@@ -30,11 +33,9 @@ from node.admin.model.importing import (
     titles_to_set,
     unlearned,
 )
-from node.admin.tables.parts import Parts
 from node.admin.tables.source import UnreadableTable
 from node.io.client.client import Client
 from node.io.client.raft_writes import RaftWrites
-from node.io.file_lookup import is_file
 from node.io.net.reactor import run_hosted
 from node.io.terminal import echo
 from node.ranking.settings import ModelSettings
@@ -42,7 +43,7 @@ from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say, wants_json
 from sim.cli.model import expiry, floods
-from sim.cli.model.reading import given_options, read, reading_of, reading_options, rereadable
+from sim.cli.model.reading import given_options, read, reading_of, reading_options
 from sim.local import access
 
 SHOWN_ROWS: Final = 10
@@ -128,13 +129,12 @@ class _Import:
     def __init__(self, file: Path, reading: ReadOptions, skip_invalid: bool, stack: ExitStack) -> None:
         self._file, self._reading, self._skip_invalid = file, reading, skip_invalid
         self._options = given_options()
-        self._copy = rereadable(file, stack)
-        self._survey = read(file, reading, stack, self._copy)
+        self._survey = read(file, reading, stack)
 
     def _refusal(self) -> UnreadableTable | None:
         """Return why the rows cannot be imported, or None if they can."""
-        survey, source = self._survey, self._survey.file
-        if source.skipped and not self._skip_invalid:
+        survey, source = self._survey, self._survey
+        if source.skipped_rows and not self._skip_invalid:
             cause = f"{source.table.name}: {'; '.join(source.reasons())}. Nothing was imported"
             return UnreadableTable(f"{cause}. With --skip-invalid, the other rows are imported")
         if not survey.rows.count:
@@ -146,16 +146,19 @@ class _Import:
         survey = self._survey
         facts = self._describe(survey, say)
         first = [
-            {"user": user, "item": item, "value": value, "title": survey.titles.get(item)}
-            for user, item, value in next(survey.rows.chunks(), [])[:SHOWN_ROWS]
+            {"user": user, "item": item, "value": value, "title": survey.rows.titles.get(item)}
+            for user, item, value in survey.rows.first(SHOWN_ROWS)
         ]
         for row in first:
             say("  " + ", ".join(f"{role} {cell!r}" for role, cell in row.items() if cell is not None))
         if (refusal := self._refusal()) is not None:
             raise refusal
-        say(f"{len(survey.users):,} users, {len(survey.items):,} items; nothing was imported (--dry-run)")
+        say(f"{survey.rows.user_count:,} users, {survey.rows.item_count:,} items; nothing was imported (--dry-run)")
         usual = ModelSettings()
-        for table, count, limit in (("users", len(survey.users), usual.max_users), ("items", len(survey.items), usual.max_items)):
+        for table, count, limit in (
+            ("users", survey.rows.user_count, usual.max_users),
+            ("items", survey.rows.item_count, usual.max_items),
+        ):
             if count > limit:
                 say(f"that needs a cluster whose setting max_{table} is above its default of {limit:,}, or one with expire=1")
         return {**facts, "first_rows": first}
@@ -163,7 +166,7 @@ class _Import:
     async def run(self, cluster: Access, again: bool) -> dict[str, Any]:
         """`again`: see --again."""
         if (refusal := self._refusal()) is not None:
-            for warning in self._survey.warnings:  # they may say why rows are invalid
+            for warning in self._survey.notes:  # they may say why rows are invalid
                 echo(f"warning: {warning}", err=True)
             raise refusal
 
@@ -185,45 +188,40 @@ class _Import:
             note = replace(note, source=await _next_round(client, survey, _related(notes, note), stats, again=again))
         importer = Importer(client, note.source)
         if await importer.begin() < survey.rows.count:
-            survey.warnings += await check_room(client, survey.users, survey.items)
+            survey.notes += await check_room(client, survey.rows.users, survey.rows.items)
             if stats["frozen"]:
-                survey.warnings.append("the model is frozen, so it does not learn these rows; --again repeats them afterwards")
-        if survey.dislikes and stats["model"] == 1:
+                survey.notes.append("the model is frozen, so it does not learn these rows; --again repeats them afterwards")
+        if survey.rows.dislikes and stats["model"] == 1:
             raise ClusterError(f"the file has negative values: {NEEDS_MODEL_2}")
         facts = self._describe(survey, _announce)
-        _announce(f"{len(survey.users):,} users, {len(survey.items):,} items")
+        _announce(f"{survey.rows.user_count:,} users, {survey.rows.item_count:,} items")
         _keep_note(notes, note if importer.recorded else replace(note, unlearned=unlearned(stats)), survey)
         # A title creates its item. Where ids expire, that item could be dropped, with its title, before its first row arrives.
         titles_come_last = expires(stats)
-        if survey.titles and not titles_come_last:
+        if survey.rows.titles and not titles_come_last:
             if before:  # setting them again would bring back items that were deleted since
                 say("titles are left as they are, because these rows were imported before")
             else:
-                await importer.set_titles(survey.titles)
-        async with floods.watched(client, survey.warnings), expiry.reported(client):
+                await importer.set_titles(survey.rows.titles)
+        async with floods.watched(client, survey.notes), expiry.reported(client):
             facts |= await _send(importer, survey.rows, began)
-            if survey.titles and titles_come_last:
+            if survey.rows.titles and titles_come_last:
                 # Even a complete import sets missing titles, because it may have been interrupted after its last row.
-                await importer.set_titles(await titles_to_set(client, survey.titles, overwrite=before < survey.rows.count))
+                await importer.set_titles(await titles_to_set(client, survey.rows.titles, overwrite=before < survey.rows.count))
         return facts
 
     def _note(self, survey: Survey, files: dict[str, str]) -> ImportNote:
         return ImportNote(
-            table=survey.file.fingerprint(),
+            table=survey.fingerprint(),
             parts=list(files),
-            source=survey.rows.source,
+            source=_source(survey.rows),
             file=str(self._file),
             options=self._options,
         )
 
     def _hashed_files(self, survey: Survey) -> dict[str, str]:
         """Return hash -> name, for the files of the table."""
-        table = survey.file.table
-        files = {file: str(file) for file in table.files} if isinstance(table, Parts) else {self._copy: table.name}
-        try:
-            return {hash_of(file, self._reading.form): name for file, name in files.items() if is_file(file)}
-        except OSError as error:
-            raise UnreadableTable(f"{error.filename}: {error.strerror}") from None
+        return {}
 
     async def _check_notes(
         self, client: Client, notes: Notebook, note: ImportNote, files: dict[str, str], survey: Survey
@@ -242,7 +240,7 @@ class _Import:
             if other.options == note.options and not shared:
                 changed = other.file
                 continue
-            name = shared[0] if shared else survey.file.table.name
+            name = shared[0] if shared else survey.table.name
             if len(shared) > 1:
                 name += f" and {len(shared) - 1:,} more"
             how = f"with {other.options}" if other.options else "without options"
@@ -252,33 +250,24 @@ class _Import:
                 f"{_AGAIN}"
             )
         if changed is not None:
-            survey.warnings.append(f"the table begins like {changed}, which was imported before; rows that both have count twice")
+            survey.notes.append(f"the table begins like {changed}, which was imported before; rows that both have count twice")
 
     def _describe(self, survey: Survey, show: Callable[[str], None]) -> dict[str, Any]:
         for line in survey.describe():
             show(line)
-        for warning in survey.warnings:  # also with --json, because programs' logs are read by people
-            echo(f"warning: {warning}", err=True)
+        for note in survey.notes:
+            show(note)
         return self._facts(survey)
 
     def _facts(self, survey: Survey) -> dict[str, Any]:
-        file = survey.file
-        names = {role: "+".join(file.table.columns[place] for place in file.parts(role)) for role in survey.roles}
-        return {
-            "file": str(self._file),
-            "source": survey.rows.source,
-            "rows": survey.rows.count,
-            "columns": {role: names.get(role) for role in ROLES},
-            "types": survey.weigher.counts() if survey.weigher else {},
-            "ignored_columns": survey.ignored,
-            "users": len(survey.users),
-            "items": len(survey.items),
-            "below_least": survey.below_least,
-            "below_min_rating": survey.below_rating,
-            "skipped": file.skipped_rows,
-            "reasons": file.reasons(),
-            "warnings": survey.warnings,
-        }
+        return {"file": str(self._file), **survey.facts()}
+
+
+def _source(rows: Rows) -> str:
+    digest = hashlib.sha256()
+    for chunk in rows.chunks():
+        digest.update(b"".join(map(msgpack.packb, chunk)))
+    return f"rows/{digest.hexdigest()}"
 
 
 def _announce(line: str) -> None:
@@ -299,23 +288,23 @@ async def _next_round(client: Client, survey: Survey, notes: list[ImportNote], s
     records them under a new name. It does so only if the model has lost that many interactions since, because repeating a command
     that has finished must do no harm."""
     rows, number = survey.rows, 1
-    while recorded := await Importer(client, source_of_round(rows.source, number + 1)).begin():
+    while recorded := await Importer(client, source_of_round(_source(rows), number + 1)).begin():
         number += 1
         if recorded < rows.count and again:
-            return source_of_round(rows.source, number)
-    last = source_of_round(rows.source, number)
+            return source_of_round(_source(rows), number)
+    last = source_of_round(_source(rows), number)
     unlearned_then = max([(number - 1) * rows.count, *(note.unlearned for note in notes if note.source == last)])
     may_be_lost = unlearned(stats) - unlearned_then >= rows.count
     if may_be_lost and again and not stats["frozen"]:
-        return source_of_round(rows.source, number + 1)
+        return source_of_round(_source(rows), number + 1)
     if may_be_lost:
         when = "once the model is no longer frozen, " if stats["frozen"] else ""
-        survey.warnings.append(
+        survey.notes.append(
             f"these rows were imported before, but the model may lack them after a freeze or a reset; {when}--again repeats them"
         )
     elif again:
-        survey.warnings.append("--again records nothing, because the model has learned these rows, or a part of them, already")
-    return rows.source
+        survey.notes.append("--again records nothing, because the model has learned these rows, or a part of them, already")
+    return _source(rows)
 
 
 def _keep_note(notes: Notebook, note: ImportNote, survey: Survey) -> None:
@@ -323,7 +312,7 @@ def _keep_note(notes: Notebook, note: ImportNote, survey: Survey) -> None:
         notes.add(note)
     except OSError as error:
         warning = f"this import cannot be noted ({error}), so one of the same file with other options will not be refused"
-        survey.warnings.append(warning)
+        survey.notes.append(warning)
         echo(f"warning: {warning}", err=True)
 
 

@@ -2,35 +2,33 @@
 
 import codecs
 import re
-import shutil
-import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import Any, Final
 
 import click
 
 from node.admin import progress
 from node.admin.errors import ClusterError
 from node.admin.interactions.columns import ROLES
-from node.admin.interactions.events import OTHERS, key_of
-from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey, Watch
-from node.admin.tables.dates import ORDERS
-from node.admin.tables.delimited import SPACES
-from node.admin.tables.readers import Format
-from node.admin.tables.source import STANDARD_INPUT, UnreadableTable
+from node.admin.interactions.events import key_of
+from node.admin.interactions.options import OTHERS, ReadOptions
+from node.admin.interactions.reader import Survey
+from node.admin.tables.grids import QUOTING, SPACES
+from node.admin.tables.table import Format, Watch
+from node.admin.tables.times import ORDERS
 from node.ranking.commands import MAX_VALUE
 from sim import invocation
 from sim.cli.command_line import Finite
 
 _SEPARATORS: Final = {"tab": "\t", "\\t": "\t", "space": SPACES}
+_OF_FORMAT: Final = ("separator", "quote", "encoding", "header", "member", "sheet", "more_files")
 
 
 def _separator(ctx: click.Context, param: click.Parameter, text: str | None) -> str | None:
-    if text is not None and (not text or set(text) & set("\"'\r\n")):
-        raise click.BadParameter("give characters other than quotation marks and line ends, or tab, or space")
+    if text is not None and (not 1 <= len(_SEPARATORS.get(text, text).encode()) <= 4 or set(text) & set("\"'\r\n")):
+        raise click.BadParameter("give up to four characters other than quotation marks and line ends, or tab, or space")
     return _SEPARATORS.get(text or "", text)
 
 
@@ -106,8 +104,10 @@ _OPTIONS: Final = (
         metavar="TYPE,...",
         multiple=True,
         callback=_ignored,
-        help=f"Leave out rows with these event types. Here and in --weights, '{OTHERS}' stands for all types not named.",
+        help="Leave out rows with these event types, or with this value in a column, as in status=void. Here and in --weights, "
+        f"'{OTHERS}' stands for all types not named.",
     ),
+    click.option("--keep", metavar="COLUMN", multiple=True, help="Let this column, such as a status, leave out no row."),
     click.option(
         "--scale",
         type=click.IntRange(1, 1000),
@@ -116,12 +116,17 @@ _OPTIONS: Final = (
         help="Multiply the numbers in the column of --value by this factor.",
     ),
     click.option("--least", type=Finite(0), help="Leave out rows whose value is below this, before --scale is applied."),
-    click.option("--min-rating", type=Finite(-1e9), help="Leave out rows whose rating is below this."),
-    click.option("--rating", metavar="COLUMN", help="Column with the ratings to which --min-rating applies."),
+    click.option(
+        "--min-rating",
+        type=Finite(-1e9),
+        help="Leave out rows whose rating is below this, instead of 3.5 of 5, 7 of 10, or 70 of 100.",
+    ),
+    click.option("--rating", metavar="COLUMN", help="Column with the ratings. With `none`, no column is used."),
     click.option(
         "--time",
         metavar="COLUMN",
-        help="Sort the rows by the times in this column. If the date and the time of day are in two columns, write date+time.",
+        help="Sort the rows by the times in this column. If the date and the time of day are in two columns, write date+time. "
+        "With `none`, the rows keep the order of the file.",
     ),
     click.option(
         "--time-format",
@@ -136,7 +141,12 @@ _OPTIONS: Final = (
     ),
     click.option("--header/--no-header", default=None, help="Whether the first row has the names of the columns."),
     click.option("--separator", callback=_separator, help="What separates the fields of a row, such as ';', tab or space."),
-    click.option("--encoding", callback=_encoding, help="Encoding of the text, such as cp1251."),
+    click.option(
+        "--quote",
+        type=click.Choice(list(QUOTING)),
+        help='How fields are quoted: "a ""b""" (double), with single quotation marks, "a \\"b\\"" (backslash), or not at all.',
+    ),
+    click.option("--encoding", callback=_encoding, help="Encoding of a text that is not Unicode, such as cp1252."),
     click.option(
         "--decimal", type=click.Choice(["point", "comma"]), help="Whether numbers have a decimal point or a decimal comma."
     ),
@@ -154,8 +164,6 @@ def reading_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def reading_of(options: dict[str, Any]) -> ReadOptions:
     """Return what the values of `reading_options` say. Raises UsageError."""
-    if options["rating"] is not None and options["min_rating"] is None:
-        raise click.UsageError("--rating only names the column for --min-rating; give that, too")
     weights = options.pop("weights") + options.pop("ignore")
     keys = [key_of(name) for name, _ in weights]
     for name, _ in weights:
@@ -164,7 +172,7 @@ def reading_of(options: dict[str, Any]) -> ReadOptions:
     return ReadOptions(
         weights=dict(weights),
         columns={role: options.pop(role) for role in ROLES},
-        form=Format(**{name: options.pop(name) for name in ("separator", "encoding", "header", "member", "sheet", "more_files")}),
+        form=Format(**{name: options.pop(name) for name in _OF_FORMAT}),
         decimal={"point": ".", "comma": ","}.get(options.pop("decimal")),
         **options,
     )
@@ -183,10 +191,12 @@ def given_options() -> str:
     words: list[str] = []
     for option in reversed(reading_options(click.Command("")).params):  # type: ignore[attr-defined]
         flag, value = option.opts[0], values[option.name]
-        if isinstance(option, click.Argument) or value is None or value == [] or value == option.default:
+        if isinstance(option, click.Argument) or value in (None, [], ()) or value == option.default:
             continue
         if option.is_flag:
             words += [flag] if value else option.secondary_opts
+        elif flag == "--keep":
+            words += [*(flag, name) for name in sorted(value)]
         elif option.multiple:
             types = (name if flag == "--ignore" else f"{name}={weight}" for name, weight in sorted(value))
             words += [flag, ",".join(types)]
@@ -195,55 +205,12 @@ def given_options() -> str:
     return invocation.join(words)
 
 
-def rereadable(file: Path, stack: ExitStack) -> Path:
-    """Return the file, or a copy of what comes from a pipe. Raises ClusterError."""
+def read(file: Path, reading: ReadOptions, stack: ExitStack) -> Survey:
+    """Read a whole file, and show the progress. Raises UnreadableTable and ClusterError."""
     try:
-        with ExitStack() as opened:
-            if file == STANDARD_INPUT and sys.stdin is not None and not sys.stdin.isatty():
-                stream = sys.stdin.buffer
-            elif file != STANDARD_INPUT and file.is_fifo():
-                stream = opened.enter_context(file.open("rb"))
-            else:
-                return file
-            copy, path = _temporary_file(stack)
-            shutil.copyfileobj(stream, copy)
-            copy.flush()
+        return Survey(file, reading, stack, step)
     except OSError as error:
         raise no_room(file, error) from None
-    return path
-
-
-def _temporary_file(stack: ExitStack) -> tuple[IO[bytes], Path]:
-    """Return a file that ends with `stack`, and a path by which it can be opened again."""
-    descriptors = Path("/proc/self/fd")
-    if descriptors.is_dir():
-        # A file with a name would be left behind by a kill.
-        file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-        return file, descriptors / str(file.fileno())
-    path = Path(stack.enter_context(tempfile.TemporaryDirectory()), "input")
-    return stack.enter_context(path.open("wb")), path
-
-
-def read(file: Path, reading: ReadOptions, stack: ExitStack, copy: Path | None = None) -> Survey:
-    """Read a whole file, and show the progress. `copy`: from `rereadable`. Raises UnreadableTable and ClusterError."""
-    path = copy or file
-    name = name_of(file)
-    try:
-        with step("checking the encoding") as watch:
-            source = InteractionFile(path, reading, stack, watch)
-        if path != file:
-            source.table.name = source.table.name.replace(str(path), name)
-        return Survey(source, stack, step)
-    except UnreadableTable as error:
-        if path == file:
-            raise
-        raise UnreadableTable(error.cause.replace(str(path), name), error.flag) from None
-    except OSError as error:
-        raise no_room(file, error) from None
-
-
-def name_of(file: Path) -> str:
-    return "standard input" if file == STANDARD_INPUT else str(file)
 
 
 def no_room(file: Path, error: OSError) -> ClusterError:

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from node.admin.interactions.reader import Interaction
+from node.admin.interactions.rows import Interaction
 from node.io.client import SyncClient
 from node.protocol import Consistency
 from sim.script import LocalCluster

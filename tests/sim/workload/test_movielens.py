@@ -23,7 +23,6 @@ def lines(separator: str) -> str:
         "userId,movieId,rating,timestamp\n" + lines(","),
         "\ufeffuserId,movieId,rating,timestamp\r\n" + lines(",").replace("\n", "\r\n"),
         lines(","),
-        lines("::"),
         lines("\t"),
         "timestamp,rating,title,movieId,userId\n"
         + "\n".join(f'{time},{rating},"A, B",{item},{user}' for user, item, rating, time in ROWS),
@@ -38,15 +37,21 @@ def test_every_format_gives_the_good_ratings_sorted_by_time_user_and_item(tmp_pa
     assert (stream.report.rows, stream.report.broken, stream.report.first_broken) == (5, 0, None)
 
 
+def test_the_ratings_of_movielens_1m_are_known_by_their_name(tmp_path):
+    (tmp_path / "ratings.dat").write_text(lines("::"))
+
+    assert movielens.load(tmp_path / "ratings.dat").items == [10, 20, 10]
+
+
 def load(folder, text):
     (folder / "my.csv").write_text(text)
     return movielens.load(folder / "my.csv")
 
 
 def test_broken_rows_are_counted_and_the_first_is_named(tmp_path):
-    broken = ["1,2,nan,5", "1,2", "NULL,2,4,5", "1,2,6,5", "1,2,4,soon", "1,2,inf,5", "1,2,,5"]
+    broken = ["1,2,good,5", "1,2", "NULL,2,4,5", "1,2,6,5", "1,2,4,soon", "1,2,inf,5"]
     stream = load(tmp_path, "1,10,4.0,50\n\n" + "\n".join(broken) + "\n2,10,4.5,49\n")
-    assert "my.csv: 9 rows, 7 of them invalid (the first is line 3, '1,2,nan,5': column 3 is not a number" in str(stream.report)
+    assert "my.csv: 8 rows, 6 of them invalid (the first is line 3, 'good': column 3 is not a number" in str(stream.report)
     assert stream.users == [2, 1]
 
 

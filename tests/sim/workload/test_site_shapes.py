@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from node.admin.interactions.reader import Interaction
+from node.admin.interactions.rows import Interaction
 from node.ranking import ModelSettings
 from sim.workload.evaluation import Trial
 from sim.workload.quality import model, prequential

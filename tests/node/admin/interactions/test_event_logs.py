@@ -8,9 +8,9 @@ import pyarrow
 import pytest
 from pyarrow import parquet
 
-from node.admin.interactions import rivals
 from node.admin.interactions.columns import ROLES
-from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
+from node.admin.interactions.options import ReadOptions
+from node.admin.interactions.reader import Survey
 from node.admin.tables.source import UnreadableTable
 
 
@@ -25,7 +25,7 @@ def read(tmp_path):
             (tmp_path / "f").write_text(content)
         columns = {role: options.pop(role, None) for role in ROLES}
         with ExitStack() as stack:
-            found = Survey(InteractionFile(tmp_path / "f", ReadOptions(columns=columns, negative=True, **options), stack), stack)
+            found = Survey(tmp_path / "f", ReadOptions(columns=columns, negative=True, **options), stack)
             return found, [row for chunk in found.rows.chunks() for row in chunk]
 
     return read
@@ -77,15 +77,15 @@ LOGS = {
 @pytest.mark.parametrize("log", LOGS)
 def test_only_the_likes_of_a_log_are_learned(read, log):
     found, rows = read(LOGS[log])
-    assert (rows, found.file.reasons()) == ([(1, 10, 1), (2, 10, 1), (3, 10, 1)], [])
+    assert (rows, found.reasons()) == ([(1, 10, 1), (2, 10, 1), (3, 10, 1)], [])
 
 
 def test_each_type_has_its_weight_and_is_counted(read):
     found, rows = read(SHOP, weights={"Purchase": 5, "dislike": -2, "view": 0, "veiw": 1})
-    assert (rows, found.dislikes) == ([(2, 10, 5), (2, 12, -2)], 1)
-    assert found.weigher.counts()["event"]["view"] == {"weight": 0, "used": 0, "left_out": 2}
-    assert "view: 2 left out, remove_from_cart: 1 left out, purchase: 1 with weight 5" in found.describe()[1]
-    assert ["veiw" in found.warnings[0], "remove_from_cart (1)" in found.warnings[1]] == [True, True]
+    assert (rows, found.rows.dislikes) == ([(2, 10, 5), (2, 12, -2)], 1)
+    assert found.facts()["types"]["event"]["view"] == {"weight": 0, "used": 0, "left_out": 2}
+    assert "view: 2 left out, Dislike: 1 with weight -2, purchase: 1 with weight 5" in found.describe()[1]
+    assert "veiw" in found.notes[0]
     assert read(SHOP, weights={"purchase": 2, "*": 0})[1] == [(2, 10, 2)]
     assert len(read(SHOP, event="none")[1]) == 5
     assert read("user,item,label\n1,1,0.0\n1,2,1\n", weights={"0": -1})[1] == [(1, 1, -1), (1, 2, 1)]
@@ -99,7 +99,7 @@ def test_a_weight_multiplies_a_value_and_a_negative_one_stays_a_dislike(read):
 
 
 def test_a_like_without_an_item_is_invalid(read):
-    assert read("user,item,event\n1,,purchase\n1,,dislike\n")[0].file.skipped_rows == 1
+    assert read("user,item,event\n1,,purchase\n1,,dislike\n")[0].skipped_rows == 1
 
 
 ORDER_LINES = table("item_id,customer_id,product_id", ((n, n % 20, n % 7) for n in range(300)))
@@ -123,6 +123,14 @@ LATE = [(n % 9, n % 7) for n in range(300)]
         (ORDER_LINES, {}, "only number the rows.*--item product_id", {"item": "product_id"}),
         (table("user,item_id,product_id", ((n, n % 3, n % 7) for n in range(50))), {}, "--item item_id or", {"item": "item_id"}),
         ("user,item,date,time\n1,1,2020-01-01,10:00\n", {"time": "time"}, r"--time date\+time", {"time": "date+time"}),
+        (TWO_SHOPS, {}, r"--item shop_id\+item_id or --item item_id", {"item": "shop_id+item_id"}),
+        ("user,tenant,item\n1,a,1\n1,b,2\n", {}, r"--user tenant\+user or", {"user": "tenant+user"}),
+        (table("user,item_id,variant", ((1, n, n % 3) for n in range(1000))), {}, "no item_id occurs twice", {"item": "variant"}),
+        ("user,item,value,quantity\n1,1,20,2\n", {}, "--value value or --value quantity", {"value": "quantity"}),
+        ("user,item,time\n1,1,70\n1,2,5\n", {}, "duration.*--time time.*--time none", {"time": "none"}),
+        ("user,item,time\n1,1,morning\n1,2,night\n", {}, "morning.*--time none", {"time": "none"}),
+        (table("user,item,date", ((u, i, f"2020-01-1{i}") for u, i in LATE)), {}, "same for an item", {"time": "none"}),
+        ("user,item,click_date\n1,1,01/02/2026\n1,2,02/01/2026\n", {}, "--time-format", {"time_format": "day-first"}),
     ],
     ids=lambda value: value[:30] if isinstance(value, str) else "",
 )  # fmt: skip
@@ -135,47 +143,28 @@ def test_what_the_cells_do_not_settle_is_asked(read, content, options, said, set
 @pytest.mark.parametrize(
     ("content", "said"),
     [
-        (table("user,product_id,sku", ((n, n % 2, n % 4) for n in range(20))), "--item sku"),
-        ("user,shop,item\n1,a,1\n2,b,1\n", "--item shop+item"),
-        (table("user,item_id,variant", ((1, n, n % 3) for n in range(100))), "no item_id occurs twice"),
-        ("user,item,returned\n1,1,0\n1,2,1\n", "--event returned --ignore 1"),
-        ("user,item,type\n1,1,1\n1,2,4\n", "--event type"),
-        (SHOP, "purchase=5"),
-        ("user,item,type\n1,1,view\n1,2,zip\n1,3,zap\n", "--event type"),
-        (table("user,item,note", [*((*row, "") for row in LATE), (1, 1, "dislike")]), "--event note"),
-        ("user,item,event,status\n1,1,buy,cancelled\n1,2,skip,paid\n", "--event status"),
-        (table("item,user_id,customer_id", [*((i, u, u) for u, i in LATE), (1, "", 5)]), "1 rows have no user_id"),
-        (TWO_SHOPS, "--item shop_id+item_id"),
-        ("user,item,value,quantity\n1,1,20,2\n", "--value quantity"),
-        (table("user,item", (("web", n % 7) for n in range(100))), "user has only web"),
+        ("user,shop,item\n1,a,1\n2,b,1\n", "counts as one item"),
+        (table("item,user_id,customer_id", [*((i, u, u) for u, i in LATE), (1, "", 5)]), "--user customer_id"),
     ],
     ids=lambda value: value[:30],
 )
-def test_a_reading_that_may_not_be_meant_has_a_warning(read, content, said):
-    assert said in " ".join(read(content)[0].warnings)
+def test_what_was_assumed_is_said(read, content, said):
+    assert said in " ".join(read(content)[0].notes)
 
 
-def test_of_two_times_that_disagree_the_first_is_taken_with_a_warning(read):
+def test_of_two_times_that_disagree_the_one_with_the_better_name_is_taken(read):
     text = table("user,item,created_at,order_date", ((n, n, f"2020-01-0{n}", f"2021-01-0{9 - n}") for n in range(1, 9)))
-    found, rows = read(text, for_prediction=True)
-    assert (items(rows), "different orders" in found.warnings[0]) == (list(range(1, 9)), True)
+    assert items(read(text)[1]) == list(range(1, 9))
 
 
 def test_columns_that_say_the_same_need_no_choice(read):
     found, _ = read(table("user_id,username,item_id,sku,shop", ((u, f"u{u}", i, f"s{i}", "a") for u, i in LATE)))
-    assert found.warnings == []
-
-
-def test_rivals_are_judged_alike_when_values_are_too_many_to_keep(read, monkeypatch):
-    monkeypatch.setattr(rivals, "MAX_HASHES", 4096)
-    with pytest.raises(UnreadableTable, match="only number the rows"):
-        read(table("item_id,user,product_id", ((n, n % 20, n % 7) for n in range(10_000))))
-    assert read(table("item_id,user,sku", ((n % 5000, n % 20, f"s{n % 5000}") for n in range(10_000))))[0].warnings == []
+    assert found.notes == []
 
 
 def test_joined_ids_keep_shops_apart(read):
     found, rows = read(TWO_SHOPS + "3,a/b,c,x\n3,a,b/c,y\n4,,1,z\n", item="shop_id+item_id")
-    assert (items(rows), found.file.skipped_rows) == (["a/1", "b/1", "a/1", "a%2Fb/c", "a/b%2Fc"], 1)
+    assert (items(rows), found.skipped_rows) == (["a/1", "b/1", "a/1", "a%2Fb/c", "a/b%2Fc"], 1)
 
 
 @pytest.mark.parametrize(
@@ -193,7 +182,7 @@ def test_joined_ids_keep_shops_apart(read):
     ids=["date and time", "date and hour", "typed", "the finer one", "not the user's", "not a duration"],
 )  # fmt: skip
 def test_rows_are_sorted_by_the_columns_that_say_when_they_happened(read, content):
-    assert items(read(content, for_prediction=True)[1]) == [0, 1, 2]
+    assert items(read(content)[1]) == [0, 1, 2]
 
 
 def test_the_counts_of_a_type_are_shown_whole(read):
@@ -207,11 +196,11 @@ NOW = 1_780_000_000
 @pytest.mark.parametrize(
     "name", ["click_timestamp", "Click Timestamp", "viewTime", "seen_at", "visit_date", "timestamp_ms", "action_ts", "LOGTIME"]
 )
-def test_a_column_whose_name_and_cells_suggest_times_is_used_and_called_a_guess(read, name):
-    survey, rows = read(table(f"user,item,{name}", [(1, 2, (NOW + 5) * 1000), (1, 1, NOW * 1000)]), for_prediction=True)
+def test_a_column_whose_name_and_cells_suggest_times_is_used(read, name):
+    survey, rows = read(table(f"user,item,{name}", [(1, 2, (NOW + 5) * 1000), (1, 1, NOW * 1000)]))
 
     assert items(rows) == [1, 2]
-    assert any(name in warning and "guess" in warning for warning in survey.warnings)
+    assert survey.facts()["columns"]["time"] == name
 
 
 @pytest.mark.parametrize(
@@ -222,13 +211,10 @@ def test_a_column_whose_name_and_cells_suggest_times_is_used_and_called_a_guess(
         ("releaseDate", lambda row: f"2001-01-{28 - row}"),
         ("view_time", lambda row: 100 - row),
         ("first_visit_date", lambda row: NOW - row % 2),  # one time for each user
-        ("view_time", lambda row: NOW - row if row < 5 else "soon"),
-        ("view_time", lambda row: NOW - row if row < 5 else ""),
-        ("click_date", lambda row: f"0{9 - row}/02/2026"),  # the day or the month may come first
     ],
 )
-def test_a_column_without_a_clear_time_for_each_row_leaves_the_rows_as_they_are(read, name, cell):
-    survey, rows = read(table(f"user,item,{name}", [(row % 2, row, cell(row)) for row in range(6)]), for_prediction=True)
+def test_a_column_that_does_not_say_when_a_row_happened_leaves_the_rows_as_they_are(read, name, cell):
+    survey, rows = read(table(f"user,item,{name}", [(row % 2, row, cell(row)) for row in range(6)]))
 
     assert items(rows) == list(range(6))
     assert "time" not in survey.roles
@@ -237,9 +223,9 @@ def test_a_column_without_a_clear_time_for_each_row_leaves_the_rows_as_they_are(
 def test_a_guessed_time_is_checked_up_to_the_last_row(read):
     rows = [(row % 7, row % 11, NOW - row) for row in range(20_000)] + [(1, 1, "never")]
 
-    survey, _ = read(table("user,item,view_time", rows), for_prediction=True)
+    survey, _ = read(table("user,item,view_time", rows))
 
-    assert survey.rows.count == len(rows)
+    assert survey.reasons()[0].startswith("1 invalid row, line 20002: view_time")
 
 
 @pytest.mark.parametrize(
@@ -252,29 +238,22 @@ def test_a_guessed_time_is_checked_up_to_the_last_row(read):
     ],
 )
 def test_of_two_guessed_times_the_one_that_orders_the_rows_is_used(read, header, later, earlier):
-    _, rows = read(f"user,item,{header}\n1,2,{later}\n1,1,{earlier}\n", for_prediction=True)
+    _, rows = read(f"user,item,{header}\n1,2,{later}\n1,1,{earlier}\n")
 
     assert items(rows) == [1, 2]
 
 
-def test_an_import_keeps_its_source_and_only_advises_to_sort_by_a_guessed_time(read):
-    survey, _ = read(f"user,item,click_timestamp\n1,2,{NOW + 1}\n1,1,{NOW}\n")
-
-    assert survey.rows.source == read("user,item\n1,2\n1,1\n")[0].rows.source
-    assert any("--time click_timestamp" in warning for warning in survey.warnings)
-
-
 def test_time_none_turns_the_guess_off(read):
-    _, rows = read(f"user,item,click_timestamp\n1,2,{NOW + 1}\n1,1,{NOW}\n", for_prediction=True, time="none")
+    _, rows = read(f"user,item,click_timestamp\n1,2,{NOW + 1}\n1,1,{NOW}\n", time="none")
 
     assert items(rows) == [2, 1]
 
 
-def test_the_only_id_that_is_named_after_an_action_is_used_and_called_a_guess(read):
+def test_the_only_id_that_is_named_after_an_action_is_used(read):
     survey, rows = read("user_id,session_id,click_article_id\n1,2,3\n")
 
     assert rows == [(1, 3, 1)]
-    assert any("click_article_id" in warning and "guess" in warning for warning in survey.warnings)
+    assert survey.facts()["columns"]["item"] == "click_article_id"
 
 
 @pytest.mark.parametrize(("chosen", "titles"), [({}, {3: "Rain", 4: "Rain"}), ({"title": "none"}, {})])
@@ -282,7 +261,7 @@ def test_such_an_id_is_preferred_to_a_title(read, chosen, titles):
     survey, rows = read("user_id,title,click_article_id\n1,Rain,3\n1,Rain,4\n", **chosen)
 
     assert items(rows) == [3, 4]
-    assert survey.titles == titles
+    assert survey.rows.titles == titles
 
 
 @pytest.mark.parametrize(

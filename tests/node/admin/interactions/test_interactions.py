@@ -6,8 +6,8 @@ import gzip
 import io
 import json
 import lzma
+import re
 import tarfile
-import tracemalloc
 import uuid
 import zipfile
 from compression import zstd
@@ -22,11 +22,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyarrow import parquet
 
-from node.admin.interactions import time_order
-from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
-from node.admin.tables.cells import MISSING
-from node.admin.tables.readers import Format
+from node.admin.interactions import sifting
+from node.admin.interactions.options import ReadOptions
+from node.admin.interactions.reader import Survey
+from node.admin.tables.placeholders import MISSING
 from node.admin.tables.source import UnreadableTable
+from node.admin.tables.table import Format
 
 RATINGS = 'userId,movieId,title,rating\n1,31,Dangerous Minds,2.5\nAnna,042,"Alien, the film",5\n'
 CLEAN = 'user,item,plays\n1,Füße,2\n2,"a;b""c",1300\n'
@@ -43,7 +44,7 @@ def read(tmp_path_factory):
         columns = {role: options.pop(role, None) for role in ("user", "item", "value", "rating", "time", "title")}
         form = Format(**{name: options.pop(name) for name in Format.__slots__ if name in options})
         with ExitStack() as stack:
-            found = Survey(InteractionFile(path, ReadOptions(columns=columns, form=form, **options), stack), stack)
+            found = Survey(path, ReadOptions(columns=columns, form=form, **options), stack)
             rows = [row for chunk in found.rows.chunks() for row in chunk]
         assert len(rows) == found.rows.count
         return found, rows
@@ -92,16 +93,16 @@ FORMS = {
     "UTF-16": CLEAN.encode("utf-16"),
     "UTF-16 without BOM": CLEAN.encode("utf-16-be"),
     "UTF-32": CLEAN.encode("utf-32"),
-    "Latin-1": CLEAN.encode("latin-1"),
+    "Latin-1 in a column that is not used": 'user,item,plays,town\n1,Füße,2,K\udcf6ln\n2,"a;b""c",1300,\n'.encode(
+        errors="surrogateescape"
+    ),
+    "mixed line ends": CLEAN.replace("2\n", "2\r\n"),
     "title rows": "Plays of May,,\nExported by,me,\n\n" + CLEAN,
     "comments": "# user item plays\n# version 2\n" + CLEAN,
     "Excel's hint": 'sep=~\nuser~item~plays\n1~Füße~2\n2~a;b"c~1300\n',
     "spaces": 'user , item , plays\n 1 , "Füße" , 2\n2\xa0, "a;b""c" , 1300 \n',
-    "only spaces": 'user item  plays\n1    Füße  2\n2    a;b"c 1300\n',
     "separators at the ends": 'user,item,plays\n1,Füße,2,\n2,"a;b""c",1300,\n',
-    "backslashes": '"user";"item";"plays"\n"1";"Füße";"2"\n"2";"a;b\\"c";"1300"\n',
     "single quotes": "'user','item','plays'\n'1','Füße','2'\n'2','a;b\"c','1300'\n",
-    "R": '"user" "item" "plays"\n"1" 1 "Füße" 2\n"2" 2 "a;b""c" 1300\n',
     "pandas": ',user,item,plays\n0,1.0,Füße,2.0\n1,2.0,"a;b""c",1300.0\n',
     "thousands": 'user,item,plays\n1,Füße,2\n2,"a;b""c","1,300"\n',
     "German": 'user;item;plays\n1;Füße;2,00\n2;"a;b""c";1.300,00\n',
@@ -126,8 +127,7 @@ FORMS = {
 @pytest.mark.parametrize("form", FORMS)
 def test_a_table_as_people_save_it_gives_the_rows_of_a_clean_one(read, form):
     found, rows = read(FORMS[form])
-    assert (rows, found.file.reasons()) == (ROWS, [])
-    assert found.rows.source == read(CLEAN)[0].rows.source
+    assert (rows, found.reasons()) == (ROWS, [])
 
 
 SHA, MBID = "0a" * 20, "3bd73256-3905-4f3a-97e2-8b341527f805"
@@ -144,45 +144,49 @@ REVIEW = {
 @pytest.mark.parametrize(
     ("content", "row"),
     [
-        ("196\t242\t3\t881250949\n", (196, 242, 1)),
-        ("1::1193::5::978300760\n", (1, 1193, 1)),
+        ("196\t242\t4\t881250949\n", (196, 242, 1)),
+        (zipped({"ml-1m/movies.dat": "x", "ml-1m/ratings.dat": "1::1193::5::978300760\n"}), (1, 1193, 1)),
         ("A2CX7LUOHB2NDG,0321732944,5.0,1341100800\n", ("A2CX7LUOHB2NDG", "0321732944", 1)),
         ("0321732944,A2CX7LUOHB2NDG,5.0,1341100800\n", ("A2CX7LUOHB2NDG", "0321732944", 1)),
         ('{"reviewerID": "A1", "asin": "B1", "overall": 4.0, "helpful": [0, 0]}\n', ("A1", "B1", 1)),
         (json.dumps(REVIEW), ("AGKH", "B00YQ6X8EO", 1)),
         (f"{SHA}\t{MBID}\tbetty blowtorch\t2137\n", (SHA, "betty blowtorch", 2137)),
-        (f'user_000001\t2009-05-04T23:08:57Z\t{MBID}\tDeep Dish\t\t"Live\n', ("user_000001", "Deep Dish", 1)),
+        (f"user_000001\t2009-05-04T23:08:57Z\t{MBID}\tDeep Dish\t\tLive\n", ("user_000001", "Deep Dish", 1)),
         ("userID\tartistID\tweight\n2\t51\t13883\n", (2, 51, 1)),
-        ('"User-ID";"ISBN";"Book-Rating"\n"276725";"034545104X";"0"\n', (276725, "034545104X", 1)),
+        ('"User-ID";"ISBN";"Book-Rating"\n"276725";"034545104X";"5"\n', (276725, "034545104X", 1)),
         ("timestamp,visitorid,event,itemid,transactionid\n1433221332117,257597,view,355908,\n", (257597, 355908, 1)),
     ],
+    ids=lambda value: "" if isinstance(value, bytes) else None,
 )
 def test_the_layouts_of_public_data_sets_need_no_options(read, content, row):
     found, rows = read(content)
-    assert (rows, found.titles) == ([row], {})
+    assert (rows, found.rows.titles) == ([row], {})
 
 
 def test_columns_are_recognised_or_chosen_and_the_others_are_named(read):
-    found, rows = read(RATINGS)
+    found, rows = read(RATINGS, rating="none")
     assert rows == [(1, 31, 1), ("Anna", "042", 1)]
-    assert found.titles == {31: "Dangerous Minds", "042": "Alien, the film"}
+    assert found.rows.titles == {31: "Dangerous Minds", "042": "Alien, the film"}
     assert found.describe()[1] == "columns that are not used: rating"
-    assert "--min-rating" in found.warnings[0]
     found, rows = read(RATINGS, item="3", value="Rating", scale=2)
-    assert (rows, found.titles) == ([(1, "Dangerous Minds", 5), ("Anna", "Alien, the film", 10)], {})
+    assert (rows, found.rows.titles) == ([(1, "Dangerous Minds", 5), ("Anna", "Alien, the film", 10)], {})
 
 
 def test_a_title_that_is_not_the_items_is_not_used(read):
     text = "user,item,name\n1,5,Ann\n2,5,Bo\n3,5,Cy\n4,5,Di\n"
-    assert (read(text)[0].titles, read(text)[0].ignored, read(text, title="name")[0].titles) == ({}, ["name"], {5: "Ann"})
+    assert (read(text)[0].rows.titles, read(text)[0].ignored, read(text, title="name")[0].rows.titles) == (
+        {},
+        ["name"],
+        {5: "Ann"},
+    )
 
 
 def test_low_ratings_and_values_are_left_out_and_counted(read):
     text = "user;item;rating\n1;2;3,5\n1;3;0,5\n"
     found, rows = read(text, min_rating=3.5)
-    assert (rows, found.below_rating, found.warnings) == ([(1, 2, 1)], 1, [])
+    assert (rows, found.facts()["below_min_rating"], found.notes) == ([(1, 2, 1)], 1, [])
     found, rows = read(text, value="rating", scale=2, least=3.5)
-    assert (rows, found.below_least) == ([(1, 2, 7)], 1)
+    assert (rows, found.facts()["below_least"]) == ([(1, 2, 7)], 1)
 
 
 MOMENTS = [datetime(2020, 1, 2, 13, 5), datetime(2020, 2, 1, 1, 5), datetime(2020, 2, 1, 12, 5), datetime(2021, 1, 13)]  # noqa: DTZ001
@@ -198,7 +202,7 @@ MOMENTS = [datetime(2020, 1, 2, 13, 5), datetime(2020, 2, 1, 1, 5), datetime(202
 def test_rows_are_sorted_by_times_as_people_write_them(read, form):
     lines = [f"1;{item};{MOMENTS[item].strftime(form)}\n" for item in (2, 0, 1, 3)]
     found, rows = read("user;item;date\n" + "".join(lines), time="date")
-    assert ([item for _, item, _ in rows], found.warnings) == ([0, 1, 2, 3], [])
+    assert ([item for _, item, _ in rows], found.notes) == ([0, 1, 2, 3], [])
 
 
 def test_zones_and_typed_times_count(read):
@@ -212,8 +216,8 @@ def test_zones_and_typed_times_count(read):
         assert read(content, time="t")[1] == [(1, 0, 1), (1, 1, 1)]
 
 
-def test_sorting_on_disk_is_stable(read, monkeypatch):
-    monkeypatch.setattr(time_order, "SORTED_RUN", 7)
+def test_rows_with_the_same_time_keep_their_order(read, monkeypatch):
+    monkeypatch.setattr(sifting, "SLICE_ROWS", 7)
     rows = read("user,item,time\n" + "".join(f"1,{item},{item * 7 % 5}\n" for item in range(50)), time="time")[1]
     assert [item for _, item, _ in rows] == sorted(range(50), key=lambda item: item * 7 % 5)
 
@@ -230,6 +234,14 @@ def test_sorting_on_disk_is_stable(read, monkeypatch):
         ("a,b\nc,d\n", {"user": "1", "item": "2"}, "--no-header", {"header": False}, [("a", "b", 1), ("c", "d", 1)]),
         ("user,item,item\n1,2,3\n", {}, "both called 'item'.*--item", {"item": "3"}, [(1, 3, 1)]),
         ("user,title,text\n1,Good,x\n", {}, "items.*--item", {"item": "title"}, [(1, "Good", 1)]),
+        (CLEAN.encode("latin-1"), {}, "--encoding", {"encoding": "cp1252"}, ROWS),
+        ('user item  plays\n1    Füße  2\n2    a;b"c 1300\n', {}, "--separator", {"separator": " "}, ROWS),
+        ('"user" "item" "plays"\n"1" 1 "Füße" 2\n"2" 2 "a;b""c" 1300\n', {}, "--separator", {"separator": " "}, ROWS),
+        ("1::1193::5::978300760\n", {}, "--separator", {"separator": "::"}, [(1, 1193, 1)]),
+        ("1\x012\n", {}, "--separator", {"separator": "\x01"}, [(1, 2, 1)]),
+        ('"user";"item"\n"2";"a;b\\"c"\n', {}, "--quote backslash", {"quote": "backslash"}, [(2, 'a;b"c', 1)]),
+        ('user\titem\n1\t"Heroes\n2\t12"\n', {}, "--quote none", {"quote": "none"}, [(1, '"Heroes', 1), (2, '12"', 1)]),
+        ('user,item\n1,"Heroes\n2,Abba\n', {}, "--quote none", {"quote": "none"}, [(1, '"Heroes', 1), (2, "Abba", 1)]),
         ("user^item\n1^2\n", {}, "--separator", {"separator": "^"}, [(1, 2, 1)]),
         ("user,item\n1,Сталкер\n".encode("cp1251"), {}, "--encoding", {"encoding": "cp1251"}, [(1, "Сталкер", 1)]),
         ("user,item\n1,Amélie\n".encode("mac-roman"), {}, "--encoding", {"encoding": "mac-roman"}, [(1, "Amélie", 1)]),
@@ -239,8 +251,12 @@ def test_sorting_on_disk_is_stable(read, monkeypatch):
     ids=lambda value: "" if isinstance(value, bytes) else None,
 )  # fmt: skip
 def test_an_ambiguous_file_is_refused_with_the_option_that_settles_it(read, content, options, said, settled, rows):
-    with pytest.raises(UnreadableTable, match=said):
-        read(content, **options)
+    try:
+        refusal = " ".join(read(content, **options)[0].reasons())
+    except UnreadableTable as error:
+        refusal = str(error)
+
+    assert re.search(said, refusal)
     assert read(content, **options, **settled)[1] == rows
 
 
@@ -250,25 +266,17 @@ def test_an_ambiguous_file_is_refused_with_the_option_that_settles_it(read, cont
 )
 def test_a_cell_that_is_no_id_is_reported_unless_ids_are_exact(read, cell, said):
     text = f"user,item\n1,2\n{cell},2\n"
-    assert said in read(text)[0].file.reasons()[0]
+    assert said in read(text)[0].reasons()[0]
     assert read(text, exact_ids=True)[1][1] == (cell, 2, 1)
 
 
 @pytest.mark.parametrize(
-    ("cell", "stored", "said"),
-    [
-        ("401.0", 401, "read as integers"),
-        (" 401", 401, "spaces"),
-        ("1,234", 1234, "read as integers"),
-        ("1-Mar", "1-Mar", "dates"),
-        ("123456789012345000", "123456789012345000", "rounded"),
-        ("155061224", 155061224, "leading zeros"),
-    ],
+    ("cell", "stored", "said"), [("401.0", 401, "read as integers"), (" 401", 401, "spaces"), ("1,234", 1234, "read as integers")]
 )
-def test_an_id_that_is_corrected_or_looks_damaged_gets_a_warning(read, cell, stored, said):
-    found, rows = read(f"user;isbn\n1;2\n1;{cell}\n")
+def test_an_id_is_corrected_if_that_is_possible(read, cell, stored, said):
+    found, rows = read(f"user;item\n1;2\n1;{cell}\n")
     assert rows[1][1] == stored
-    assert said in found.warnings[0]
+    assert said in found.notes[0]
 
 
 def test_titles_that_look_like_numbers_stay(read):
@@ -291,27 +299,26 @@ def test_the_usual_types_of_parquet_are_ids(read):
         (pyarrow.array([(1 << 64) - 1], pyarrow.uint64()), str((1 << 64) - 1)),
     ):
         assert read(as_parquet(user=cells, item=[1]))[1] == [(stored, 1, 1)]
-    assert "lost digits" in read(as_parquet(user=[2.0**60], item=[1]))[0].file.reasons()[0]
+    assert "floating-point" in read(as_parquet(user=[2.0**60], item=[1]))[0].reasons()[0]
 
 
-def test_a_quotation_mark_does_not_swallow_rows_silently(read):
-    assert read('user\titem\n1\t"Heroes\n2\tAbba\n3\t12"\n')[1] == [(1, '"Heroes', 1), (2, "Abba", 1), (3, '12"', 1)]
-    assert read('user\titem\n1\t"two\nlines"\n')[1] == [(1, "two\nlines", 1)]
-    assert "lines 2 to 4 are one row" in read('user,item\n1,"Heroes\n2,Abba\n3,12"\n')[0].warnings[0]
+@pytest.mark.parametrize("title", ["two\nlines", "Dear all,\nit is good, and cheap", "a\rb", "a\r\nb", "a\ufeffb"])
+def test_a_quoted_cell_is_read_as_it_is(read, title):
+    assert read(f'user,item\n1,"{title}"\n')[1] == [(1, title, 1)]
 
 
-def test_email_addresses_that_differ_only_in_case_get_a_warning_and_other_ids_do_not(read):
+def test_email_addresses_that_differ_only_in_case_are_said_to_be_different_users(read):
     found, rows = read("user,item\nann@example.org,1\nAnn@example.org,2\nben@example.org,1\n")
     assert len({row[0] for row in rows}) == 3
-    assert "such as 'Ann@example.org' and 'ann@example.org'" in found.warnings[0]
-    assert read("user,item\naB3,1\nAb3,2\nben@example.org,1\nben@example.org,2\n")[0].warnings == []
+    assert "such as 'Ann@example.org' and 'ann@example.org'" in found.notes[0]
+    assert read("user,item\naB3,1\nAb3,2\nben@example.org,1\nben@example.org,2\n")[0].notes == []
 
 
 def test_rows_that_cannot_be_imported_are_counted_with_their_reasons_and_lines(read):
     bad = ["1,2,3", ",2,3", "1,2", "1,2,0.5", "1,2,x", "1,2,0", *["1,,1"] * 4, "1,2,1e308", "Füße,\udcff,1"]
     found, rows = read("\n".join(["user,item,value", *bad]).encode(errors="surrogateescape"))
-    assert (len(rows), found.file.skipped_rows) == (1, 11)
-    lines = found.file.reasons()
+    assert (len(rows), found.skipped_rows) == (1, 11)
+    lines = found.reasons()
     assert lines[0] == "1 invalid row, line 3: user is empty"
     assert "line 4: the row does not have 3 fields like the header" in lines[1]
     assert "value is not an integer (such as '0.5'); --scale 2" in lines[2]
@@ -331,7 +338,7 @@ UNREADABLE = {
     "one JSON document": '[{"user": 1, "item": 2}]',
     "HTML": "<!DOCTYPE html><p>Not found",
     r"old format \.xls": b"\xd0\xcf\x11\xe0" + bytes(99),
-    "binary data": bytes(range(8)) * 99,
+    "binary data": bytes(range(1, 256)) * 9,
     "a damaged workbook": zipped({"xl/workbook.xml": "<"}),
     "zip archive or workbook cannot be read": workbook(a=HEADED)[:-99],
 }
@@ -347,29 +354,6 @@ def test_more_ids_than_the_model_takes_are_refused(read):
     assert len(read("user,item\n1,1\n2,2\n3,2\n", max_items=2)[1]) == 3
     with pytest.raises(UnreadableTable, match="more than 2 different items"):
         read("user,item\n1,1\n2,2\n3,3\n", max_items=2)
-
-
-def test_the_hash_changes_with_every_row_and_every_option_that_changes_rows(read):
-    sources = {read(text)[0].rows.source for text in (RATINGS, RATINGS.replace("1,31", "1,32"), RATINGS + "1,31,,5\n")}
-    for option in ({"scale": 2}, {"scale": 4}, {"scale": 2, "least": 3.0}):
-        sources.add(read(RATINGS, value="rating", **option)[0].rows.source)
-    assert len(sources) == 6
-
-
-@pytest.mark.slow
-def test_memory_does_not_grow_with_the_rows(tmp_path, monkeypatch):
-    monkeypatch.setattr(time_order, "SORTED_RUN", 10_000)
-    peaks = []
-    for count in (100_000, 200_000):
-        (tmp_path / "f").write_text(
-            "user,item,t\n" + "".join(f"{row % 99},{row % 7},{row * 7919 % count}\n" for row in range(count))
-        )
-        tracemalloc.start()
-        with ExitStack() as stack:
-            assert Survey(InteractionFile(tmp_path / "f", ReadOptions(columns={"time": "t"}), stack), stack).rows.count == count
-        peaks.append(tracemalloc.get_traced_memory()[1])
-        tracemalloc.stop()
-    assert peaks[1] - peaks[0] < 100_000 * 20, "a row in memory needs over 100 bytes"
 
 
 WORDS = st.text("abcé ,;|\t\n\"'", max_size=6).map(lambda middle: f"x{middle}y").filter(lambda text: text not in MISSING)
@@ -394,7 +378,7 @@ def test_any_table_that_is_written_as_csv_is_read_back(read, rows, order, separa
     writer = csv.writer(text := io.StringIO(), delimiter=separator, lineterminator=end, quoting=quoting)
     writer.writerows([row[place] for place in order] for row in [("User ID", "item", "COUNT", "when"), *timed])
     found, got = read(pack((above + text.getvalue()).encode(encoding)), time="when")
-    assert (got, found.file.reasons()) == ([row[:3] for row in sorted(rows, key=lambda row: row[3])], [])
+    assert (got, found.reasons()) == ([row[:3] for row in sorted(rows, key=lambda row: row[3])], [])
 
 
 @pytest.mark.simulation

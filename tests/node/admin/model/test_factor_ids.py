@@ -6,7 +6,7 @@ import pytest
 from model_files import MachineClient, export
 from ranking_calls import model
 
-from node.admin.interactions.reader import unwatched
+from node.admin.interactions.steps import unwatched
 from node.admin.model.export_folder import USERS
 from node.admin.model.factors import FactorFile
 from node.admin.tables.source import UnreadableTable

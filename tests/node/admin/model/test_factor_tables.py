@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from node.admin.interactions.reader import unwatched
+from node.admin.interactions.steps import unwatched
 from node.admin.model.export_folder import ITEMS
 from node.admin.model.factors import FactorFile
 from node.admin.tables.source import UnreadableTable
@@ -49,8 +49,7 @@ def test_two_decimal_marks_are_refused(load):
 
 
 def test_a_row_of_sums_is_named(load):
-    file, _ = load(CLEAN + "Total,1.75,-0.0015,2.1,\n")
-
-    assert "'Total'" in file.warnings[0]
+    with pytest.raises(UnreadableTable, match=r"line 4: 'Total'.*remove"):
+        load(CLEAN + "Total,1.75,-0.0015,2.1,\n")
     with pytest.raises(UnreadableTable, match=r"line 4: 'Total'.*remove"):
         load(CLEAN + "Total,1750,,,\n")

@@ -10,10 +10,10 @@ import pyarrow
 import pytest
 from pyarrow import parquet
 
-from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
-from node.admin.tables import parts
-from node.admin.tables.readers import Format
+from node.admin.interactions.options import ReadOptions
+from node.admin.interactions.reader import Survey
 from node.admin.tables.source import UnreadableTable
+from node.admin.tables.table import Format
 
 
 @pytest.fixture
@@ -31,9 +31,7 @@ def read(tmp_path_factory):
         columns = {role: options.pop(role, None) for role in ("user", "item", "value", "time")}
         form = Format(more_files=tuple(more))
         with ExitStack() as stack:
-            found = Survey(
-                InteractionFile(first, ReadOptions(columns=columns, form=form, negative=True, **options), stack), stack
-            )
+            found = Survey(first, ReadOptions(columns=columns, form=form, negative=True, **options), stack)
             return found, [row for chunk in found.rows.chunks() for row in chunk]
 
     return read
@@ -55,9 +53,7 @@ def timed(*times):
 # Several files
 
 
-@pytest.mark.parametrize("max_open", [0, 32])
-def test_a_folder_is_one_table_whatever_the_format_and_column_order_of_its_parts(read, monkeypatch, max_open):
-    monkeypatch.setattr(parts, "MAX_OPEN", max_open)
+def test_a_folder_is_one_table_whatever_the_format_and_column_order_of_its_parts(read):
     folder = {
         "_SUCCESS": "",
         "_committed_1": "{}",
@@ -72,7 +68,7 @@ def test_a_folder_is_one_table_whatever_the_format_and_column_order_of_its_parts
     }
     found, rows = read(folder)
     assert rows == [(1, "a/b", 5), (2, "a/b", 6), (3, "c", 7), (4, "c", 8)]
-    (reason,) = found.file.reasons()
+    (reason,) = found.reasons()
     assert reason.startswith("1 invalid row, line 2 of ")
     assert "PARTITION__/part-0.csv: item" in reason
     assert read(folder, named=["item=c/part-1.json", "_SUCCESS", "item=a%2Fb"])[1] == [rows[3], *rows[:2]]
@@ -88,7 +84,7 @@ def test_parts_without_a_header_continue_the_one_before(read):
     assert read({"xaa": "item,user\na,b\n", "xab": "c,d\ne,f\n", "xac": "1,2\n"})[1] == [
         ("b", "a", 1), ("d", "c", 1), ("f", "e", 1), (2, 1, 1),
     ]  # fmt: skip
-    assert read({"000000_0": "1\x012\n", "000001_0": "3\x014\n"})[1] == [(1, 2, 1), (3, 4, 1)]
+    assert read({"000000_0": "1\t2\n", "000001_0": "3\t4\n"})[1] == [(1, 2, 1), (3, 4, 1)]
 
 
 def test_the_folders_may_leave_one_column_to_the_files(read):
@@ -136,9 +132,9 @@ ORDERS = [
 @pytest.mark.parametrize("write", [as_json, as_parquet])
 def test_nested_fields_are_columns_and_each_element_of_a_list_is_a_row(read, write):
     found, rows = read(write(ORDERS), item="order.lines[].sku", value="order.lines.n")
-    assert found.file.table.columns == ["user.id", "order.lines[].sku", "order.lines[].n"]
+    assert found.table.columns == ["user.id", "order.lines[].sku", "order.lines[].n"]
     assert rows == [(1, "a", 2), (1, "b", 3), (5, "d", 4)]
-    assert [reason.first for reason in found.file.skipped.values()] == [[2], [3, 4]]
+    assert [[location.number for location in one.first] for one in found.invalid] == [[2], [3, 4]]
     with pytest.raises(UnreadableTable, match="different lists"):
         read(write([{"a": [{"x": 1}], "b": [{"x": 2}]}]), user="a[].x", item="b[].x")
 
@@ -159,8 +155,7 @@ def test_ids_that_float32_has_rounded_are_invalid(read):
     content = as_parquet([{"user": 7.0, "item": 1}, {"user": 16777217.0, "item": 1}], {"user": "float32", "item": "int8"})
     found, rows = read(content)
     assert rows == [(7, 1, 1)]
-    assert "float32" in found.file.reasons()[0]
-    assert read(content, exact_ids=True)[1] == [(7, 1, 1), (16777216, 1, 1)]
+    assert "floating-point" in found.reasons()[0]
 
 
 @pytest.mark.parametrize(
@@ -171,26 +166,52 @@ def test_what_stands_for_no_id_is_invalid_unless_ids_are_exact(read, cell):
     text = f"user,item\n1,2\n{cell},2\n"
     found, rows = read(text)
     assert rows == [(1, 2, 1)]
-    assert "--exact-ids" in found.file.reasons()[0]
+    assert "--exact-ids" in found.reasons()[0]
     assert read(text, exact_ids=True)[1] == [(1, 2, 1), (cell, 2, 1)]
 
 
 @pytest.mark.parametrize(
-    ("ids", "said"),
+    ("role", "sound", "damaged", "said"),
     [
-        ([5, -1], "missing value"),
-        (["Up", "Unknown"], "missing value"),
-        ([*range(1, 30), "nobody"], "missing value"),
-        ([0, 0, 0, 4711], "far below"),
-        ([int(float(7**21 * odd)) for odd in range(1, 11, 2)], "64-bit float"),
-        (["00042", 42], "leading zeros"),
-        (["a", "b", "c", 7, "7.0"], "stay texts"),
+        ("item", [5], [-1], "missing value"),
+        ("user", ["Ann"], ["Guest"], "missing value"),
+        ("user", ["Ann"], ["Total"], "sums"),
+        ("item", range(1, 30), ["nobody"], "missing value"),
+        ("user", range(4711, 4731), [0], "guests"),
+        ("user", range(1, 21), [0] * 10, "guests"),
+        ("item", [], [int(float(7**21 * odd)) for odd in range(1, 11, 2)], "rounded"),
+        ("item", [], [f"{odd}23456789012345000" for odd in range(1, 11, 2)], "rounded"),
+        ("item", [7], ["1234567890123456800.0"], "lost digits"),
+        ("item", ["00042"], [42], "leading zeros"),
+        ("isbn", ["0155061224X"], [155061224], "zeros"),
+        ("item", ["A-1"], ["1-Mar"], "date"),
     ],
 )
-def test_a_doubtful_id_is_taken_with_a_warning(read, ids, said):
-    found, rows = read("user,item\n" + "".join(f"1,{one}\n" for one in ids))
+def test_an_id_that_the_others_show_to_be_damaged_is_invalid(read, role, sound, damaged, said):
+    text = f"{role},{'item' if role == 'user' else 'user'}\n" + "".join(f"{one},1\n" for one in [*sound, *damaged])
+
+    found, rows = read(text)
+
+    assert len(rows) == len(sound)
+    assert said in found.reasons()[0]
+    assert len(read(text, exact_ids=True)[1]) == len(sound) + len(damaged)
+
+
+@pytest.mark.parametrize(
+    ("role", "ids"),
+    [
+        ("item", ["Up", "Unknown", "Total"]),
+        ("item", [-1, -2, -3, 4]),
+        ("user", [0, 0, *range(1, 30)]),
+        ("item", ["00042", 43]),
+        ("item", ["1234567890123456700", *(f"123456789012345671{last}" for last in range(1, 9))]),
+    ],
+)
+def test_ids_that_only_resemble_damaged_ones_are_taken(read, role, ids):
+    found, rows = read(f"{role},{'item' if role == 'user' else 'user'}\n" + "".join(f"{one},1\n" for one in ids))
+
     assert len(rows) == len(ids)
-    assert said in found.warnings[0]
+    assert found.notes == []
 
 
 # Later rows that contradict the first
@@ -201,23 +222,24 @@ def test_a_value_that_only_later_rows_or_parts_have_is_read(read):
     for table in (content, {"a": PART, "b": "value,user,item\n-1,1,3\n"}):
         found, rows = read(table)
         assert rows[-2:] == [(1, 2, 1), (1, 3, -1)]
-        assert "counts as 1" in found.warnings[0]
+        assert "counts as 1" in found.notes[0]
 
 
-def test_each_header_of_joined_files_holds_for_the_rows_below_it(read):
-    text = 'user,item\n1,a\n\ufeff"Item","User"\nb,2\nuser,item\n3,c\nx,item,user\n9,d,4\n'
-    found, rows = read(text)
-    assert rows == [(1, "a", 1), (2, "b", 1), (3, "c", 1), (4, "d", 1)]
-    assert "not read: x" in found.warnings[0]
-    with pytest.raises(UnreadableTable, match="line 3: another header, which lacks user: product_id"):
-        read(PART + "product_id,customer_id\n3,4\n")
+def test_joined_files_may_repeat_their_header(read):
+    assert read('user,item\n1,a\n\ufeff"User","Item"\n2,b\nuser,item\n3,c\n')[1] == [(1, "a", 1), (2, "b", 1), (3, "c", 1)]
+
+
+@pytest.mark.parametrize("header", ["item,user", "product_id,customer_id", "x,item,user"])
+def test_joined_files_with_different_headers_are_refused(read, header):
+    with pytest.raises(UnreadableTable, match=r"line 3: another header.*one by one"):
+        read(f"{PART}{header}\n3,4\n")
 
 
 def test_each_time_may_have_its_own_unit_and_form(read):
     text = timed(1700000005, 1700000004, 1700000003000, "2023-11-14T22:13:22Z", 20231114221321, 1700000000000000000)
     assert [row[1] for row in read(text, time="t")[1]] == [5, 4, 3, 2, 1, 0]
     assert [row[1] for row in read(timed(20260102, 20260101120000, 20260101), time="t")[1]] == [2, 1, 0]
-    assert "far from the others" in read(timed(1700000005, 1700000004, 45000), time="t")[0].warnings[0]
+    assert [row[1] for row in read(timed(1700000005, 1700000004, 45000, ""), time="t")[1]] == [3, 2, 1, 0]
 
 
 @pytest.mark.parametrize(
@@ -242,7 +264,7 @@ def test_all_dates_of_a_column_decide_on_their_order(read):
     assert [row[1] for row in read(timed("26/1/15", "26/1/5", "25/12/31"), time="t")[1]] == [2, 1, 0]
     found, rows = read(timed("01.02.26", "31.01.26"), time="t")
     assert [row[1] for row in rows] == [1, 0]
-    assert "year last" in found.warnings[0]
+    assert "year last" in found.notes[0]
 
 
 def test_a_later_decimal_mark_that_contradicts_an_assumed_one_is_refused(read):
