@@ -20,7 +20,7 @@ from node.admin.tables.table import EXAMPLES, InvalidRows, Table, Watch
 from node.admin.tables.times import FIRST_US, LAST_US
 from node.ranking.commands import MAX_VALUE
 
-SLICE_ROWS: Final = 1 << 20
+SLICE_ROWS: Final = 1 << 21
 NO_TIME: Final = -(1 << 62)
 """The time of a row whose cell is empty. Such rows are learned first, so that they count least."""
 _INVALID_TIME: Final = NO_TIME - 1
@@ -121,7 +121,7 @@ class Sieve:
         time = "0::BIGINT"
         if meaning.time is not None:
             unread = f"CASE WHEN {filled(meaning.time.cell)} IS NULL THEN {NO_TIME} ELSE {_INVALID_TIME} END"
-            time = f"coalesce({meaning.time.times.sql}, {unread})"
+            time = f"CASE WHEN {meaning.time.cell} IS NULL THEN {NO_TIME} ELSE coalesce({meaning.time.times.sql}, {unread}) END"
 
         cells = ", ".join(f"{cell} AS cell_{name}" for name, cell in names.items())
         rows = f"SELECT rowid AS id, {time} AS time, {cells} FROM cells WHERE rowid >= {start} AND rowid < {start + SLICE_ROWS}"

@@ -10,7 +10,7 @@ from node.admin.tables.table import Table
 
 NOISE: Final = 0.03
 """The share of values that may break a rule, because users change their names, and shops their titles."""
-COMPARED_ROWS: Final = 500_000
+COMPARED_ROWS: Final = 200_000
 """Columns are compared in so many first rows. That is enough for ids to occur again."""
 
 

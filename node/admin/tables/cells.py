@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from node.admin.tables.database import literal, literals
+from node.admin.tables.database import literal
 from node.admin.tables.placeholders import MISSING
 from node.admin.tables.table import Cell, Table
 from node.admin.tables.text import ENCODING_ADVICE, UNDECODED
@@ -23,9 +23,8 @@ def check_decoded(cell: str) -> None:
 
 
 def filled(cell: str) -> str:
-    """Return SQL for a cell without the spaces around it, which is NULL if it has no value."""
-    text = f"trim({cell}, {literal(BLANKS)})"
-    return f"CASE WHEN NOT list_contains({literals(['', *sorted(MISSING)])}, {text}) THEN {text} END"
+    """Return SQL for a cell that is NULL if it has no value."""
+    return f"CASE WHEN trim({cell}) NOT IN ({', '.join(map(literal, ['', *sorted(MISSING)]))}) THEN {cell} END"
 
 
 @dataclass(frozen=True, slots=True)

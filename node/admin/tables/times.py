@@ -52,7 +52,7 @@ class Times:
         self._where = where
         self._database = database
         self._cell = cell
-        self._text = filled(cell)
+        self._text = f"trim({filled(cell)}, {literal(BLANKS)})"
         self.notes: list[str] = []
         """What was assumed."""
         self.are_dates = True
@@ -107,7 +107,7 @@ class Times:
 
     def _read_texts(self, usual: str, also: str, order: str | None) -> None:
         """`usual`, `also`: SQL for the forms that are quick to read. Only the cells that fit neither are taken apart."""
-        self.sql = f"coalesce({usual}, {also})"
+        self.sql = self._first_of(usual, also)
         text = f"regexp_replace({self._text}, {literal(f'[{BLANKS}]+')}, ' ', 'g')"
         others = f"SELECT DISTINCT {_day(text)} AS day FROM cells WHERE {self.sql} IS NULL LIMIT {MAX_DAYS}"
         readings = ", ".join(f"{_date('day', one)}::DATE" for one in ORDERS)
@@ -115,7 +115,11 @@ class Times:
         if days:
             order = order or self._find_order(days, is_alone=not self._database.value(f"SELECT count({self.sql}) FROM cells"))
             written = f"{_let('day', _day('text'), f'epoch_us({_date("day", order)})')} + {_time_of_day_us('text')}"
-            self.sql = f"coalesce({usual}, {also}, {_let('text', text, written)})"
+            self.sql = self._first_of(usual, also, _let("text", text, written))
+
+    def _first_of(self, *readings: str) -> str:
+        """Only within a CASE does the database leave the later readings alone where an earlier one has a result."""
+        return f"CASE WHEN {self._cell} NOT NULL THEN coalesce({', '.join(readings)}) END"
 
     def _find_order(self, days: dict[str, list[date | None]], *, is_alone: bool) -> str:
         """Return the order of day, month and year that all cells allow. `days`: text -> its date in each of `ORDERS`. `is_alone`:

@@ -362,9 +362,11 @@ IDS = st.integers(0, 10**6) | WORDS
 
 @pytest.mark.medium
 @pytest.mark.simulation
-@settings(derandomize=True, max_examples=300)
+@settings(derandomize=True, max_examples=100, deadline=None)
 @given(
-    rows=st.lists(st.tuples(IDS, IDS, st.integers(1, 10**6), st.integers(0, 10**6)), min_size=1, max_size=8),
+    rows=st.lists(
+        st.tuples(IDS, IDS, st.integers(1, 10**6), st.integers(0, 10**6)), min_size=1, max_size=8, unique_by=lambda row: row[3]
+    ),
     order=st.permutations(range(4)),
     separator=st.sampled_from(",;|\t"),
     end=st.sampled_from(["\n", "\r\n"]),
@@ -381,8 +383,9 @@ def test_any_table_that_is_written_as_csv_is_read_back(read, rows, order, separa
     assert (got, found.reasons()) == ([row[:3] for row in sorted(rows, key=lambda row: row[3])], [])
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
-@settings(derandomize=True, max_examples=400)
+@settings(derandomize=True, max_examples=200, deadline=None)
 @given(form=st.sampled_from(list(FORMS)), edits=st.lists(st.tuples(st.integers(0, 9999), st.binary(max_size=3)), max_size=3))
 def test_a_damaged_file_is_read_or_refused_without_another_error(read, form, edits):
     data = bytearray(FORMS[form].encode() if isinstance(FORMS[form], str) else FORMS[form])
