@@ -140,7 +140,8 @@ class Sieve:
             self._filter(rows, column)
 
         if meaning.rating is not None:
-            is_low = self._look_up(rows, meaning.rating.lookup) == 0
+            ratings = meaning.rating.lookup
+            is_low = ((ratings.results == 0) & ~ratings.is_invalid)[rows.of(ratings.dictionary)]
             self.below_rating += _leave_out(rows, is_low)
             if meaning.rating.top is None:
                 is_typed &= ~is_low
@@ -151,6 +152,8 @@ class Sieve:
             weight = np.where((value < 0) | (weight < 0), -size, size)  # a refund of -1 pieces is no like
 
         users, items = self._look_up(rows, meaning.users.lookup), self._look_up(rows, meaning.items.lookup)
+        if meaning.rating is not None:
+            self._look_up(rows, meaning.rating.lookup)
         if meaning.time is not None:
             self._check_times(rows, meaning.time)
         for types in meaning.types:

@@ -111,7 +111,8 @@ class JsonLines(Part):
         others = f"SELECT ordinality, left(document, 200) FROM {self._all} WITH ORDINALITY WHERE NOT {self._is_object}"
         for number, line in self._database.rows(f"{others} ORDER BY ordinality"):
             self._skipped.append(number)
-            if text := (line or "").strip():
+            text = (line or "").strip()
+            if text and not text.startswith("```"):  # a fence of Markdown
                 self.malformed = self.malformed or InvalidRows("the line is not a JSON object", text)
                 self.malformed.count += 1
                 self.malformed.first += [Location(number)][: EXAMPLES - len(self.malformed.first)]

@@ -2,6 +2,7 @@
 
 import math
 import re
+import unicodedata
 from collections.abc import Iterable
 from typing import Final
 
@@ -40,7 +41,7 @@ class Numbers:
 
     def __call__(self, cell: str) -> float:
         """Raises BadCell, and UnreadableTable if the number can be read in two ways."""
-        text = cell.strip(BLANKS)
+        text = unicodedata.normalize("NFKC", cell.strip(BLANKS))  # such as full-width digits
         marks = self._said or ".,"
         if two_ways := _TWO_WAYS.fullmatch(text):
             marks = self._said or self._mark_of(text, two_ways[1])

@@ -85,7 +85,7 @@ class _Reader:
             blocks = stack.enter_context(closing(decoded(source, form.encoding, watch)))
             first = next(blocks, "")
             _check_is_table(source.name, first.lstrip()[:4096])
-            if re.match(r"\s*\{\s*[\"}]", first):
+            if re.match(r"\s*((```|//).*\s*)?\{\s*[\"}]", first):
                 return JsonLines(source.name, chain([first], blocks), self._database)
             form = replace(form, separator=form.separator or _SEPARATOR_OF_DATA_SET.get(Path(source.member or path).name))
             return Delimited(source.name, chain([first], blocks), form, self._database, self._wanted)
