@@ -8,9 +8,10 @@ lost, or in a new process.
 
 import contextlib
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain, islice
+from functools import partial
+from itertools import batched, chain, islice
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -19,7 +20,6 @@ import trio
 from node.admin.interactions.rows import Interaction
 from node.io.client.client import Client
 from node.io.client.commands import PendingCommand
-from node.io.client.feed import Feed
 from node.io.client.types import BadCommand, BadQuery, ClientError, Declined, QueryFailed, QueryResult
 from node.protocol import Consistency
 from node.ranking import commands, queries, switching
@@ -44,8 +44,10 @@ STALL_TIMEOUT_S: Final = 300.0
 PAUSE_S: Final = 0.2
 """Wait between two attempts while the cluster does not answer."""
 
+_TITLE_COMMANDS: Final = 8
+"""So many commands with titles are in flight at once."""
 _LOST_ROWS: Final = "was the model reset, or the cluster's data replaced?"
-_TOO_MANY_SOURCES: Final = ". Model 3 has no such limit: switch with `ridethrough model configure model=3`"
+TOO_MANY_SOURCES: Final = ". Model 3 has no such limit: switch with `ridethrough model configure model=3`"
 
 
 class ImportStopped(Exception):
@@ -66,19 +68,14 @@ def unlearned(stats: Mapping[str, Any]) -> int:
     return int(stats["recorded"] - stats["learned"])
 
 
-def source_of_round(source: str, number: int) -> str:
-    """Return the name under which the same rows are recorded for the first, second or a later time."""
-    return source if number == 1 else f"{source}/{number}"
-
-
 def expires(stats: Mapping[str, Any]) -> bool:
     """Return whether the model with these statistics makes room for new ids by dropping idle ones."""
     return bool(stats["settings"].get("expire"))
 
 
 async def check_room(client: Client, users: set[Id], items: set[Id]) -> list[str]:
-    """Raise NoRoom if the model would pass a limit with these ids. If it makes room by itself, return a warning for each kind of
-    id of which it cannot keep all. Raises QueryFailed."""
+    """Raise NoRoom if the model would pass a limit with these ids. If it makes room by itself, return a statement for each kind
+    of id of which it cannot keep all. Raises QueryFailed."""
     stats = await model_stats(client)
     warnings = []
     for table, ids in (("users", users), ("items", items)):
@@ -104,16 +101,32 @@ async def check_room(client: Client, users: set[Id], items: set[Id]) -> list[str
     return warnings
 
 
-async def titles_to_set(client: Client, titles: Mapping[Id, str], *, overwrite: bool) -> dict[Id, str]:
-    """Return those of the titles whose items are in the model without a title. `overwrite`: also those whose items have another
-    one. Raises QueryFailed."""
-    found = {}
-    async with contextlib.aclosing(_pages(client, "items", await model_stats(client))) as pages:
-        async for page in pages:
-            for item, present in zip(page.ids, page.titles, strict=True):
-                if titles.get(item, present) != present and (overwrite or not present):
-                    found[item] = titles[item]
-    return found
+async def set_titles(client: Client, titles: Mapping[Id, str], *, replace: bool) -> None:
+    """Set the titles of those items that exist. Without `replace`, an item keeps the title that it has. Raises ImportStopped."""
+    items, texts = list(titles), list(titles.values())
+
+    def encode(start: int, stop: int) -> bytes:
+        return commands.retitle(items[start:stop], texts[start:stop], replace=replace)
+
+    try:
+        for some in batched((command for _, command in batches(len(items), encode)), _TITLE_COMMANDS, strict=False):
+            await retried(partial(client.submit_many, some))
+    except (Declined, BadCommand) as error:
+        raise ImportStopped(f"the model refused titles: {error}") from None
+
+
+async def retried[T](attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a request until the cluster answers; that must do no harm. Raises ImportStopped, or the cluster's refusal."""
+    give_up_at = trio.current_time() + STALL_TIMEOUT_S
+    while True:
+        try:
+            return await attempt()
+        except BadCommand, BadQuery, Declined:
+            raise
+        except ClientError as error:
+            if trio.current_time() > give_up_at:
+                raise ImportStopped(f"no progress for {STALL_TIMEOUT_S:g} s: {error}") from None
+        await trio.sleep(PAUSE_S)
 
 
 async def _pages(client: Client, table: str, stats: Mapping[str, Any]) -> AsyncGenerator[TableRows]:
@@ -201,17 +214,6 @@ class Importer:
         """Return how many rows of the source are recorded already. `add` then does not send them again. Raises ImportStopped."""
         self.recorded = await self._ask("")
         return self.recorded
-
-    async def set_titles(self, titles: Mapping[Id, str]) -> None:
-        """Set the titles of items. Raises ImportStopped."""
-        while True:
-            try:
-                await Feed(self._client).set_titles(titles)
-                return
-            except (Declined, BadCommand) as error:
-                raise ImportStopped(f"the model refused titles: {error}") from None
-            except ClientError as error:
-                await self._wait(str(error))
 
     async def add(self, chunks: Iterator[Sequence[Interaction]]) -> None:
         """Import all rows of the source, except those that are recorded already. Returns when a majority has them on disk. Raises
@@ -301,7 +303,7 @@ class Importer:
         except BadCommand as error:
             raise ImportStopped(f"a node refused the rows from number {command.first + 1} on: {error}") from None
         except Declined as error:
-            advice = _TOO_MANY_SOURCES if error.result.result == commands.TOO_MANY_IMPORTS else ""
+            advice = TOO_MANY_SOURCES if error.result.result == commands.TOO_MANY_IMPORTS else ""
             raise ImportStopped(f"the model refused the rows from number {command.first + 1} on: {error}{advice}") from None
         except ClientError as error:
             return str(error)

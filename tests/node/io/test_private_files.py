@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 from file_modes import mode, no_umask, open_to_others
 
-from node.admin.model.import_notes import ImportNote, Notebook
 from node.admin.tables.table_files import write_table
 from node.disk import Create
 from node.io import private_files
@@ -167,14 +166,6 @@ def test_the_data_of_a_node_is_private_wherever_its_folder_is(tmp_path):
     assert open_to_others(tmp_path) == set()
     assert open_to_others(tmp_path / "data") == set()
     assert open_to_others(tmp_path / "marks") == set()
-
-
-def test_the_notes_of_imports_are_private_in_a_cache_that_others_read(tmp_path, monkeypatch):
-    monkeypatch.setenv("RIDETHROUGH_CACHE", str(tmp_path))
-
-    Notebook(tmp_path, shared_as="c1").add(ImportNote(table="t", parts=[], source="s", file="patients.csv", options=""))
-
-    assert {path.name: mode(path) for path in tmp_path.iterdir()} == {"imports.jsonl": 0o600, "imports-c1.jsonl": 0o600}
 
 
 def test_prometheus_can_read_its_rules(tmp_path):

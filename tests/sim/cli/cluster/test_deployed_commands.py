@@ -17,9 +17,8 @@ from typing import Any
 import pytest
 from cluster_cli import ROOT, Cli
 
-from node import cache, ranking
+from node import ranking
 from node.admin import connection, deployed_status
-from node.admin.model import import_notes
 from sim.cli.cluster import command, local_only
 from sim.cli.cluster.status import versions
 from sim.cli.groups import entries
@@ -187,19 +186,6 @@ def test_outside_of_kubernetes_the_error_says_where_the_names_of_pods_are_known(
         assert "run the command in a pod there" in run(folder, "status", code=3)
 
 
-def test_notes_about_imports_are_shared_by_all_folders_of_a_deployed_cluster(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv(cache.VARIABLE, str(tmp_path / "cache"))
-    note = import_notes.ImportNote(table="table", parts=["part"], source="source", file="rows.csv", options="")
-    unwritable = tmp_path / "missing"
-    import_notes.Notebook(unwritable, "one").add(note)
-    assert import_notes.Notebook(tmp_path, "one").related(note) == [note]
-    assert import_notes.Notebook(tmp_path, "other").related(note) == []
-    with pytest.raises(FileNotFoundError):
-        import_notes.Notebook(unwritable).add(note)
-
-
 def test_nodes_with_the_same_release_and_build_share_a_line() -> None:
     new = {"version": "0.5.0", "compiled": False}
     said = {"n1": new, "n2": {"version": "0.4.0"}, "n3": new, "n4": new | {"compiled": True}, "n5": {}, "n6": None}
@@ -296,9 +282,7 @@ def test_the_model_is_managed_from_any_folder_of_a_bft_cluster_with_several_oper
     assert [name for name, node in ask(client, "status")["nodes"].items() if node["status"]] == list(names[:3])
     assert ask(client, "members")["members"] == list(names)
 
-    monkeypatch.setenv(cache.VARIABLE, str(tmp_path / "cache"))
     Path("rows.csv").write_text("user,item,shop\nBen,Alien,north\nCleo,Alien,south\n", encoding="utf-8")
-    (client / import_notes.FILE_NAME).mkdir()  # not even root can write notes there now
     first = ask(client, "import", "rows.csv", "--item", "shop")
     assert (first["imported"], first["warnings"]) == (2, [])
     assert ask(ann, "import", "rows.csv", "--item", "shop")["imported"] == 0

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 import trio
 
-from node.admin.interactions.reader import CHUNK, Interaction, Rows
+from node.admin.interactions.rows import CHUNK, Interaction, Rows
 from node.io.client.feed import Feed, open_feed
 from node.io.client.sync_feed import SyncFeed
 from node.io.client.types import Declined
@@ -209,10 +209,15 @@ def test_an_import_records_each_row_once_while_domains_lose_their_power(
     expected = write_ratings(tmp_path / "ratings.csv", 8 * CHUNK)
     supervisor = Control(cluster.folder)
     cut: list[str] = []
+    readings: list[Rows] = []
     read_chunks = Rows.chunks
 
     def chunks_with_cuts(file: Rows) -> Iterator[list[Interaction]]:
         """Cut the power of two domains while earlier rows are in flight: first that of the leader."""
+        readings.append(file)
+        if len(readings) == 1:  # this reading only hashes the rows
+            yield from read_chunks(file)
+            return
         for number, chunk in enumerate(read_chunks(file)):
             if number in (2, 5):
                 leader = next(name for name, node in operate.status(cluster.folder).nodes.items() if node.role == "leader")

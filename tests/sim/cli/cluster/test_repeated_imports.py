@@ -7,7 +7,7 @@ import pytest
 import trio
 from cluster_cli import Cli
 
-from node.admin.model import requests
+from node.admin.model import import_job, import_records, requests
 from node.admin.model.importing import model_stats
 from sim.local import access
 from sim.script import LocalCluster
@@ -33,25 +33,46 @@ def imported(cluster, file: Path | str, *options: str, code: int = 0):
     return result, trio.run(recorded) - before
 
 
-def test_again_repeats_once_what_a_reset_has_undone_or_a_frozen_model_has_not_learned(tmp_path):
-    file, other = tmp_path / "log.csv", tmp_path / "other.csv"
+def test_a_cluster_of_an_earlier_release_switches_once_and_again_repeats_what_its_reset_has_undone(tmp_path):
+    file = tmp_path / "log.csv"
     file.write_text("user,item\n1,1\n1,2\n2,1\n")
-    other.write_text("user,item\n3,1\n3,2\n")
     with LocalCluster(tmp_path / "c", nodes=1, settings={"ranking": {"model": 2}}) as cluster, cluster.feed() as feed:
         feed.publish("monday")
-        assert imported(cluster, file)[1] == 3
-        feed.configure(model=3)
-        feed.rollback("monday", reset=True)
-        result, grown = imported(cluster, file)
-        assert ("--again repeats" in result["warnings"][0], grown) == (True, 0)
-        assert [imported(cluster, file, "--again")[1] for _ in "12"] == [3, 0]
+        [statement] = imported(cluster, file)[0]["warnings"]
+        assert "0.8.0" in statement
+        assert "model=3" in Cli(cluster.folder).inside("status", "--json").stdout
+
+        for _ in range(2):
+            feed.rollback("monday", reset=True)  # model 2 keeps the counts
+            assert imported(cluster, file)[1] == 0
+            assert [imported(cluster, file, "--again")[1] for _ in range(2)] == [3, 0]
+
+
+@pytest.mark.parametrize(("settings", "code"), [({}, 0), ({"rules": 3}, 1)], ids=["new", "upgraded"])
+def test_only_an_upgraded_cluster_needs_all_nodes_for_its_first_import(tmp_path, monkeypatch, settings, code):
+    monkeypatch.setattr(import_records, "_CONNECTING_S", 0)
+    file = tmp_path / "log.csv"
+    file.write_text("user,item\n1,1\n")
+    with LocalCluster(tmp_path / "c", nodes=3, settings={"ranking": settings}) as cluster:
+        cluster.stop("n3")
+
+        result, grown = imported(cluster, file, code=code)
+
+        assert grown == 1 - code
+        assert ("n3 (start it)" in result.get("error", "")) == bool(code)
+
+
+def test_a_frozen_model_takes_no_new_rows(cluster, tmp_path):
+    file = tmp_path / "log.csv"
+    file.write_text("user,item\n30,1\n")
+    with cluster.feed() as feed:
         feed.freeze()
-        assert "frozen" in imported(cluster, other)[0]["warnings"][0]
-        assert imported(cluster, other, "--again")[1] == 0
+        result, grown = imported(cluster, file, code=2)
         feed.unfreeze()
-        assert imported(cluster, other, "--again")[1] == 2
-        result, grown = imported(cluster, other, "--again")
-        assert ("--again records nothing" in result["warnings"][0], grown) == (True, 0)
+
+    assert "unfreeze" in result["error"]
+    assert grown == 0
+    assert imported(cluster, file)[1] == 1
 
 
 def test_the_reading_is_shown_also_with_json(cluster, tmp_path):
@@ -70,23 +91,34 @@ def test_other_options_record_a_table_again_only_if_that_is_asked_for(cluster, t
     assert [imported(cluster, file, "--weights", "purchase=4", "--again")[1] for _ in "12"] == [2, 0]
 
 
-def test_a_file_is_not_imported_again_with_other_files(cluster, tmp_path):
-    def write(day):
-        (tmp_path / f"day={day}").mkdir()
-        (tmp_path / f"day={day}/0.csv").write_text("user,item\n")
-        (tmp_path / f"day={day}/1.csv").write_text(f"user,item\n6{day},1\n")
+def test_a_log_that_has_grown_brings_back_no_user_and_no_item(cluster, tmp_path):
+    file, old = tmp_path / "log.csv", "user,item,title\nanna,kept,Kept\nben,recalled,Recalled\n"
+    file.write_text(old)
+    imported(cluster, file)
+    with cluster.feed() as feed:
+        feed.forget_users(["anna"])
+        feed.delete_items(["recalled"])
+        file.write_text(old + "ben,new,New\n")
 
-    write(1)
-    write(2)
-    assert imported(cluster, tmp_path)[1] == 2
-    write(3)
-    for path, said in ((tmp_path, "day=1/1.csv and 1 more"), (tmp_path / "day=2/1.csv", "day=2/1.csv")):
-        assert f"{said}: imported before" in imported(cluster, path, code=2)[0]["error"]
-    assert imported(cluster, tmp_path / "day=3")[1] == 1
+        result, grown = imported(cluster, file)
+
+        assert (result["before"], result["imported"], result["warnings"], grown) == (2, 1, [], 1)
+        assert feed.forget_users(["anna"]).changed == 0
+        assert feed.delete_items(["recalled"]).changed == 0
 
 
-def test_a_table_that_has_grown_since_its_import_has_a_warning(cluster, tmp_path):
-    file = tmp_path / "log.csv"
-    for rows, warnings in ((300, 0), (301, 1)):
-        file.write_text("user,item\n" + "".join(f"50,{row % 9}\n" for row in range(rows)))
-        assert sum("count twice" in warning for warning in imported(cluster, file)[0]["warnings"]) == warnings
+def test_an_importer_that_another_one_has_overtaken_records_no_row_twice(cluster, tmp_path, monkeypatch):
+    early, late = tmp_path / "early.csv", tmp_path / "late.csv"
+    for file, rows in ((early, 20), (late, 30)):
+        file.write_text("user,item\n" + "".join(f"8{row},80\n" for row in range(rows)))
+    store = import_job.store
+
+    async def overtaken(*arguments):
+        monkeypatch.setattr(import_job, "store", store)
+        await trio.to_thread.run_sync(Cli(cluster.folder), "import", str(early))
+        return await store(*arguments)
+
+    monkeypatch.setattr(import_job, "store", overtaken)
+    result, grown = imported(cluster, late)
+
+    assert (result["imported"], grown) == (10, 30)
