@@ -2,17 +2,14 @@
 docs/reference/model-files.md defines the files."""
 
 import json
-from contextlib import ExitStack
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final, get_origin
 
-from node.admin.tables.readers import open_table
 from node.admin.tables.source import UnreadableTable
-from node.admin.tables.table import Format
 from node.admin.tables.table_files import CSV, PARQUET
 from node.formats import check_version
-from node.io.durable_file import is_half_replaced, sync_folder
+from node.io.durable_file import is_half_replaced
 from node.io.file_lookup import is_file
 from node.ranking.ids import stored
 
@@ -22,8 +19,6 @@ MODEL_FILE: Final = "model.json"
 USERS, ITEMS = "users", "items"
 RESCUED: Final = "this export is a rescue: it may lack hidden ids, and the writes after index {index}"
 """What `export` and `load` say about such files."""
-_FIRST_COLUMNS: Final = {USERS: ["id", "interactions", "u0"], ITEMS: ["id", "title", "popularity", "bias", "v0"]}
-"""The exports of all releases begin with these columns."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,7 +76,7 @@ def files_in(folder: Path) -> dict[str, list[Path]]:
     found = {}
     for table in (USERS, ITEMS):
         paths = [folder / f"{table}.{ending}" for ending in (PARQUET, CSV) if is_file(folder / f"{table}.{ending}")]
-        # Earlier releases have left the files of an older export in the other format, and do not say which ones are theirs.
+        # The files of an older export may be there in the other format. Earlier releases do not say which ones are theirs.
         own = [path for path in paths if path.suffix.removeprefix(".") in formats]
         if paths:
             found[table] = own[:1] or paths
@@ -91,26 +86,3 @@ def files_in(folder: Path) -> dict[str, list[Path]]:
             "name single files with --users and --items",
         )
     return found
-
-
-def remove_tables(folder: Path, ending: str) -> list[Path]:
-    """Remove the tables that an export has written in this format, and return their paths. Raises OSError."""
-    paths = [folder / f"{table}.{ending}" for table in (USERS, ITEMS)]
-    exported = [path for path in paths if _is_exported(path)]
-    for path in exported:
-        path.unlink()
-        sync_folder(folder)
-    return exported
-
-
-def _is_exported(path: Path) -> bool:
-    """A user's own `items.csv` may be in the folder, and only its columns tell it from ours."""
-    if not is_file(path):
-        return False
-    first = _FIRST_COLUMNS[path.stem]
-    try:
-        with ExitStack() as stack:
-            table = open_table(path, Format(header=True), [frozenset({"id"})], stack, lambda share: None)
-            return table.columns[: len(first)] == first
-    except UnreadableTable:
-        return False

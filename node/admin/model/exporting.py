@@ -13,9 +13,9 @@ from typing import Any
 import numpy as np
 
 from node.admin.model.current_queries import CurrentQueries
-from node.admin.model.export_folder import FORMAT, ITEMS, MODEL_FILE, remove_tables
+from node.admin.model.export_folder import FORMAT, ITEMS, MODEL_FILE
 from node.admin.progress import Watch
-from node.admin.tables.table_files import FORMATS, TableWriter
+from node.admin.tables.table_files import TableWriter
 from node.io import private_files
 from node.io.client.client import Client
 from node.io.client.types import BadQuery
@@ -44,8 +44,6 @@ class Exporter:
         """Number of rows to export, as far as known at the beginning."""
         self.guarded = 0
         """Number of texts that were changed so that they are no formulas."""
-        self.removed: list[Path] = []
-        """The tables of an earlier export, in a format that this one lacks."""
         self._cluster = cluster
         self._stats = stats
         self._first_index = cluster.index
@@ -88,10 +86,6 @@ class Exporter:
 
             facts = self._facts() | {"popularity_phase": phase, "formats": list(formats), "exact": exact}
             private_files.write_text(unfinished / MODEL_FILE, json.dumps(facts, indent=2) + "\n")
-
-        for ending in FORMATS:
-            if ending not in formats:
-                self.removed += remove_tables(folder, ending)
         return facts
 
     async def _write_table(self, table: str, paths: list[Path], watch: Watch, exact: bool) -> None:

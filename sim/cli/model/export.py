@@ -10,6 +10,7 @@ from node.admin import progress
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.model import requests
 from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
+from node.io.file_lookup import is_file
 from node.ranking.commands import SERVING
 from node.wording import counted
 from sim.cli import command_line
@@ -18,6 +19,7 @@ from sim.local import access
 lazy from node.admin.model.current_queries import NoMajority
 lazy from node.admin.model.export_folder import RESCUED
 lazy from node.admin.model.exporting import Exporter, Incomplete, NoVersion
+lazy from node.ranking.answering.rows import TABLES
 
 
 @click.command()
@@ -73,8 +75,9 @@ def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, rescue
         statements.append(RESCUED.format(index=facts["last_index"]))
     if exporter.guarded:
         statements.append(f"in CSV, a ' keeps spreadsheets from taking {counted(exporter.guarded, 'text')} for formulas")
-    if exporter.removed:
-        statements.append(f"removed {' and '.join(path.name for path in exporter.removed)} of an earlier export")
+    others = [to / f"{table}.{ending}" for ending in FORMATS if ending not in formats for table in TABLES]
+    if left := [path.name for path in others if is_file(path)]:
+        statements.append(f"`load` will pass over {' and '.join(left)}, which this export has not written")
     say(f"{to}: version {facts['version']}, {facts['users']:,} users, {facts['items']:,} items, at index {facts['last_index']}")
     for statement in statements:
         say(statement)

@@ -1,4 +1,4 @@
-"""Tests that an export has all of a model that changes meanwhile, or fails, and that it leaves no stale files."""
+"""Tests that an export has all of a model that changes meanwhile, or fails."""
 
 import csv
 
@@ -6,6 +6,7 @@ import pytest
 from model_files import MachineClient, export
 from ranking_calls import do, in_commands, model, observe
 
+from node.admin.model.export_folder import files_in
 from node.admin.model.exporting import Incomplete
 from node.io.client.types import QueryFailed
 from node.machine import QueryError
@@ -93,20 +94,13 @@ def test_a_reset_fails_the_export_and_leaves_the_earlier_one(client, tmp_path):
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == before
 
 
-def test_the_tables_of_an_earlier_export_in_the_other_format_are_removed(client, tmp_path):
+def test_the_tables_of_an_earlier_export_in_the_other_format_stay_and_are_not_loaded(client, tmp_path):
     export(client, tmp_path, ["parquet"])
 
     export(client, tmp_path, ["csv"])
 
-    assert {path.name for path in tmp_path.iterdir()} == {"users.csv", "items.csv", "model.json"}
-
-
-def test_a_users_own_table_of_that_name_stays(client, tmp_path):
-    (tmp_path / "items.csv").write_text("id,title,price\n1,Tea,3\n")
-
-    export(client, tmp_path, ["parquet"])
-
-    assert (tmp_path / "items.csv").exists()
+    assert files_in(tmp_path) == {"users": [tmp_path / "users.csv"], "items": [tmp_path / "items.csv"]}
+    assert (tmp_path / "users.parquet").exists()
 
 
 class Survivors:
