@@ -29,11 +29,12 @@ Add new names to `_MORE_NAMES`."""
 _MORE_NAMES: Final[dict[str, tuple[str, ...]]] = {
     "user": (
         "customeruniqueid", "buyerid", "shopperid", "email", "customeremail", "clientid", "distinctid", "userpseudoid",
-        "anonymousid", "fullvisitorid", "cookieid", "deviceid",
+        "anonymousid", "fullvisitorid", "cookieid", "deviceid", "buyerusername", "customernumber", "customerno", "kundennummer",
+        "kundennr",
     ),
     "item": (
         "lineitemsku", "productsku", "itemsku", "skuid", "stockcode", "productcode", "itemcode", "variantid", "contentid",
-        "goodsid", "listingid", "gameid", "appid", "adid", "lineitemname",
+        "goodsid", "listingid", "gameid", "appid", "adid", "lineitemname", "itemnumber", "itemno", "artikelnummer", "artikelnr",
     ),
     "value": ("lineitemquantity",),
     "rating": ("userrating", "myrating", "customerrating", "reviewrating", "reviewscore", "ratingvalue", "ratings", "myscore"),
@@ -106,6 +107,7 @@ OBJECTION: Final = (
     "(qty|quantity|amount|total|date)(returned|refunded|cancell?ed)|is(bot|test|spam|fraud)"
 )
 """Names of columns in which a 1, an amount or a date speaks against the row."""
+ADDRESS: Final = ".*(city|zip|zipcode|postcode|postalcode)|cidade|cep|ciudad|municipio"
 MONEY: Final = "(line|lineitem|order|unit|net|total)?(amount|price|total|revenue|sales)"
 """Names of columns in which a negative number is a refund."""
 _OF_DEVICES: Final = frozenset({"visitorid", "clientid", "userpseudoid", "anonymousid", "fullvisitorid", "cookieid", "deviceid"})
@@ -129,6 +131,7 @@ _OTHER_TIME: Final = re.compile(
     r"sign ?up|regist|join|expir|ship|deliver|status|(user|customer|account|item|product|article|video) ?(creat|updat)"
 )
 """Words for durations, and for days that do not say when a row happened."""
+_DATE: Final = re.compile(r" *\d{1,4}([-/.年]|. )\w{1,3}([-/.月]|. )\d{1,4}(?![.\d])")
 _CLOCK: Final = re.compile(r"\d\d?:\d\d(:\d\d([.,]\d+)?)?( ?[AaPp][Mm]|Z|[-+]\d\d:?\d\d)?")
 _HOUR: Final = re.compile(r"[01]?\d|2[0-3]")
 _OF_REVIEWS: Final = frozenset({"text", "review", "reviewtext", "reviewbody", "helpfulvote", "verifiedpurchase"})
@@ -189,18 +192,6 @@ def of_statuses(table: Table) -> dict[int, bool]:
     }
 
 
-def complete_orders(table: Table) -> None:
-    """Give each line of an order its status. Shopify writes whether an order was paid or cancelled only in the first line."""
-    states = named(table, ("financialstatus", "orderstatus", "paymentstatus"))
-    orders = named(table, ("orderid", "ordernumber", "name"))
-    if not states or not orders:
-        return
-    order = table.cell(orders[0])
-    for cell in map(table.cell, [*states, *named(table, ("cancelledat", "refundedamount"))]):
-        firsts = f"SELECT {order} AS id, arg_min({cell}, rowid) AS state FROM cells GROUP BY 1 HAVING count({cell}) < count(*)"
-        table.database.run(f"UPDATE cells SET {cell} = state FROM ({firsts}) WHERE {cell} IS NULL AND {order} = id")
-
-
 def is_main_name(name: str, role: str) -> bool:
     """Whether a column of this name is as good a choice for users or items as any other."""
     return plain(name) in NAMES[role] and plain(name) not in DOUBTFUL and not is_device(name)
@@ -227,6 +218,14 @@ def possible_times(table: Table) -> dict[int, bool]:
         for place, words in enumerate(map(_words, table.columns))
         if _TIME_WORDS.fullmatch(words) and not _OTHER_TIME.search(words)
     }
+
+
+def with_dates(table: Table) -> list[int]:
+    """Return the positions of the columns whose first cells look like dates, unless their names show that they are about
+    something else."""
+    places = [place for place, name in enumerate(table.columns) if not _OTHER_TIME.search(_words(name))]
+    rows = table.sample(places) if places else []
+    return [place for at, place in enumerate(places) if 2 * sum(bool(_DATE.match(row[at] or "")) for row in rows) > len(rows)]
 
 
 def prefixed_ids(table: Table, role: str) -> list[int]:
@@ -304,9 +303,8 @@ def find_columns(table: Table, chosen: Chosen, fallback: Chosen | None = None) -
         _find_by_more_names(table, found, chosen)
         _find_by_prefix(table, found)
     found = {role: place for role, place in found.items() if role not in unused}
-    for role in ("user", "item"):
-        if role not in found:
-            raise missing(table, role)
+    if lacking := [role for role in ("user", "item") if role not in found]:
+        raise missing(table, *lacking)
     if found["user"] == found["item"]:
         raise UnreadableTable(f"{table.name}: users and items cannot be the same column", "check --user and --item")
     return found
@@ -334,12 +332,14 @@ def _find_by_prefix(table: Table, found: dict[str, int]) -> None:
             found.setdefault(role, places[0])
 
 
-def missing(table: Table, role: str) -> UnreadableTable:
-    """Return the error for a role that needs a column."""
-    how = f"give its number with --{role}" if table.has_header is False else f"name it with --{role}"
+def missing(table: Table, *roles: str) -> UnreadableTable:
+    """Return the error for roles that need a column."""
+    options = " and ".join(f"--{role}" for role in roles)
+    how = f"give its number with {options}" if table.has_header is False else f"name it with {options}"
     if table.has_header is None:
         how += f"; if the first {table.row_name} is no header, give --no-header and numbers of columns"
-    return UnreadableTable(f"{table.name}: which column holds the {role}s? {_described(table)}", how)
+    what = ", and which ".join(f"the {role}s" for role in roles)
+    return UnreadableTable(f"{table.name}: which column holds {what}? {_described(table)}", how)
 
 
 def has_column(table: Table, wanted: str) -> bool:

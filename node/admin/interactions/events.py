@@ -8,7 +8,7 @@ from typing import Any, Final
 lazy import numpy as np
 
 from node.admin.interactions.options import OTHERS, Weights
-from node.admin.tables.cells import TooManyValues, dictionary
+from node.admin.tables.cells import TooManyValues, dictionary, require_decoded
 from node.admin.tables.placeholders import MISSING
 from node.admin.tables.source import UnreadableTable, listed
 from node.admin.tables.table import Cell, Table
@@ -24,8 +24,8 @@ _LIKES: Final = frozenset({
     "basket", "wishlist", "addtowishlist", "addedtowishlist", "fav", "favorite", "favourite", "addtofavorites", "collect",
     "bookmark", "save", "saved", "like", "liked", "love", "upvote", "thumbsup", "follow", "share", "shared", "checkout",
     "begincheckout", "checkoutstarted", "initiatecheckout", "addpaymentinfo", "addshippinginfo", "buy", "bought", "purchase",
-    "purchased", "order", "orders", "ordered", "ordercompleted", "transaction", "sale", "conversion", "play", "played", "listen",
-    "watch", "watched", "read", "download", "install",
+    "purchased", "order", "orders", "ordered", "ordercompleted", "transaction", "sale", "payment", "conversion", "play", "played",
+    "listen", "watch", "watched", "read", "download", "install",
 })  # fmt: skip
 _AGAINST: Final = frozenset({
     "removefromcart", "removedfromcart", "removecart", "cartremove", "remove", "removed", "removefrombasket",
@@ -139,6 +139,8 @@ class EventColumn:
             self.dictionary = dictionary(table, table.cell(place), 100 * MAX_TYPES)  # a count of clicks has many values
         except TooManyValues:
             raise self._too_many() from None
+
+        require_decoded(self._where, self.dictionary.cells)
 
         # The type is named by its most frequent spelling.
         cells, counts = self.dictionary.cells, self.dictionary.counts

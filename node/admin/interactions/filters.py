@@ -14,7 +14,7 @@ from typing import Final
 from node.admin.interactions import columns, events, statuses
 from node.admin.interactions.options import OTHERS, ReadOptions
 from node.admin.interactions.rivals import Judge
-from node.admin.tables.cells import Dictionary, TooManyValues, dictionary
+from node.admin.tables.cells import Dictionary, TooManyValues, dictionary, require_decoded
 from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table import Table
 
@@ -50,15 +50,15 @@ class Filter:
 
     def refusal(self, file: str) -> UnreadableTable:
         """Return the error for the unknown values."""
-        likeliest = min(sorted(self.unknown), key=lambda value: (statuses.stands(value) is not False, self.unknown[value]))
-        # A comma would end the value, and a terminal does not show control characters. Neither matters in a value's name.
-        spelling = "".join(one if one.isprintable() and one != "," else " " for one in likeliest).strip()
-        ignore, keep = shlex.join(["--ignore", f"{self.option_name}={spelling}"]), shlex.join(["--keep", self.option_name])
-        understood = f" Rows with {_counted(self.left_out)} are left out anyway." if self.left_out else ""
+        against = sorted({*self.left_out, *filter(statuses.has_word_against, self.unknown)})[:SHOWN_VALUES]
+        examples = against or [min(sorted(self.unknown), key=self.unknown.__getitem__)]
+        values = ",".join(f"{self.option_name}={_typable(value)}" for value in examples)
+        ignore, keep = shlex.join(["--ignore", values]), shlex.join(["--keep", self.option_name])
+        understood = f" Those with {_counted(self.left_out)} are no likes." if self.left_out else ""
         return UnreadableTable(
             f"{file}: {self.name} may mark rows that are no likes, and has values that are not known: {_counted(self.unknown)}."
-            f"{understood} Which are to be left out?",
-            f"List them as in {ignore}, with commas between several. If the column says nothing about that, give {keep}",
+            f"{understood} Which values are to be left out?",
+            f"List them as in {ignore}, with commas between several. To keep all rows, give {keep}",
         )
 
 
@@ -89,7 +89,9 @@ def find_filters(table: Table, reading: ReadOptions, wishes: Wishes, judge: Judg
     finder = _Finder(table, wishes, loose)
     objections = columns.matching(table, columns.OBJECTION)
     if not wishes.keeps_all:
-        for place in judge.free(objections):
+        # Only a status tells the refund of a whole order from that of its postage.
+        amounts = columns.matching(table, ".*(amount|total).*") if any(columns.of_statuses(table).values()) else []
+        for place in judge.free([place for place in objections if place not in amounts]):
             finder.add(place, _objection_rule(table, place), cell=_by_kind(table.cell(place)))
         for place in judge.free(columns.matching(table, columns.MONEY)):
             finder.add(place, lambda value: value != _NEGATIVE, cell=_by_sign(table.cell(place)))
@@ -134,8 +136,10 @@ class _Finder:
         values = list(map(events.type_of, cells.cells))
         present = {value for value, rows in zip(values, cells.counts, strict=True) if rows}
         ignored = self._wishes.ignored.get(place, set()) | {key for key in map(events.key_of, present) if key in self._loose}
-        if may_be_other and statuses.are_something_else(present - {events.EMPTY}):
+        has_addresses = bool(columns.matching(table, columns.ADDRESS))
+        if may_be_other and statuses.are_something_else(present - {events.EMPTY}, has_addresses=has_addresses):
             return
+        require_decoded(f"{table.name}: {table.column_name(place)}", cells.cells)
 
         keeps = [False if _is_ignored(value, ignored) else rule(value) for value in values]
         if ignored or len(present) == 1:  # a column with one value tells no rows apart
@@ -147,6 +151,11 @@ class _Finder:
         name = self._table.columns[place]
         can_be_typed = name.isprintable() and not {",", "="} & set(name)
         return name if name and can_be_typed and self._table.columns.count(name) == 1 else str(place + 1)
+
+
+def _typable(value: str) -> str:
+    """A comma would end the value, and a terminal does not show control characters. Neither matters in a value's name."""
+    return "".join(one if one.isprintable() and one != "," else " " for one in value).strip()
 
 
 def _is_ignored(value: str, ignored: Collection[str]) -> bool:

@@ -8,7 +8,7 @@ lazy import numpy as np
 
 from node.admin.interactions import events, ratings
 from node.admin.interactions.options import MAX_IDS, ReadOptions
-from node.admin.tables.cells import BadCell, Dictionary, TooManyValues, check_decoded, dictionary
+from node.admin.tables.cells import BadCell, Dictionary, TooManyValues, dictionary, require_decoded
 from node.admin.tables.ids import Ids
 from node.admin.tables.numbers import Numbers
 from node.admin.tables.source import UnreadableTable
@@ -187,13 +187,9 @@ def titles(table: Table, place: int, items: IdColumn, *, is_chosen: bool) -> tup
     if other > same + 2 and not is_chosen:
         return None, f"{name} differs among the rows of an item, so it is not taken for titles"
 
+    require_decoded(f"{table.name}: {name}", (row[1] for row in found))
     first: dict[Id, str] = {}
     for code, cell, _, _ in found:
-        try:
-            check_decoded(cell)
-        except BadCell as error:
-            problem, _, advice = str(error).partition("; ")
-            raise UnreadableTable(f"{table.name}: {name} {problem}, as in {cell[:40]!r}", advice) from None
         if not items.lookup.is_invalid[code] and (title := title_of(cell)):
             first.setdefault(items.ids[items.lookup.results[code]], title)
     return first, f"{name} differs among the rows of some items; each gets its first one" if other else None

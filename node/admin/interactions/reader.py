@@ -13,6 +13,7 @@ from node.admin.interactions.events import EventColumn
 from node.admin.interactions.filters import Wishes, find_filters
 from node.admin.interactions.lookups import IdColumn, Lookup, RatingColumn
 from node.admin.interactions.options import OTHERS, Chosen, ReadOptions
+from node.admin.interactions.order_lines import complete_orders
 from node.admin.interactions.rivals import FEW_IDS, Judge
 from node.admin.interactions.rows import Rows
 from node.admin.interactions.sifting import Meaning, Sieve
@@ -61,7 +62,7 @@ class Survey:
         self._joined = columns.joined_columns(table, reading.columns)
         self._fingerprint = hashlib.sha256(ascii(table.sample(range(len(table.columns)))).encode()).hexdigest()
         table.spread([*self._parts(role) for role in places])
-        columns.complete_orders(table)
+        complete_orders(table)
 
         wishes = Wishes(table, reading)
         judge = Judge(table, places, replace(reading, weights=wishes.weights), wishes.kept | wishes.ignored.keys())

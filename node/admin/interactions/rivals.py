@@ -8,7 +8,7 @@ import shlex
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
-from node.admin.interactions import columns, events
+from node.admin.interactions import columns, events, statuses
 from node.admin.interactions.options import OTHERS, ReadOptions
 from node.admin.interactions.statistics import NOISE, Pair, Values, compare, first_values, values_of
 from node.admin.tables.source import UnreadableTable, listed
@@ -128,6 +128,8 @@ class Judge:
         place = self._places[role]
         name, other = self._name(place), self._name(rival)
         doubtful = columns.named(self._table, columns.DOUBTFUL)
+        if pair.only_second > pair.rows * NOISE and pair.only_second > compare(self._table, rival, place).only_second:
+            raise self._choice(role, (rival, place), f"{name} is empty in many rows that have {other}")
         if pair.only_second:
             self.notes.append(f"some rows have no {name}, but have {other}; {self._flag(role, rival)} would take that column")
         if pair.first_decides and pair.second_decides:
@@ -205,8 +207,11 @@ class Judge:
             names = values[place].names
             is_coded = place in vague and 1 < len(names) <= MAX_CODES and all(map(_is_number, names))
             is_unknown = is_coded or (place in possible and None in weights[place] and 1 < len(names) <= MAX_STATES)
-            has_denials = any(map(events.is_against, values[place].beside_items))
-            if has_denials or (is_unknown and not found and not self.describes("item", place)):  # a genre describes the item
+            if any(map(events.is_against, values[place].beside_items)):
+                self.doubtful_types.append(place)
+                continue
+            has_denials = len(names) <= MAX_STATES and any(map(statuses.has_word_against, values[place].beside_items))
+            if (has_denials or (is_unknown and not found)) and not self.describes("item", place):  # as a genre or a title does
                 self.doubtful_types.append(place)
 
     def _with_actions(self, known: Collection[int], *, look_further: bool) -> list[int]:
@@ -294,7 +299,7 @@ class Judge:
 def _has_actions(names: Sequence[str]) -> bool:
     """Whether these values show a column of events. One title may be `Skip`, so a single word counts only among few."""
     different = set(names)
-    return _mostly(names, events.is_action) or (len(different) <= MAX_CODES and any(map(events.is_against, different)))
+    return _mostly(names, events.is_action) or (len(different) <= MAX_CODES and any(map(statuses.has_word_against, different)))
 
 
 def _is_number(name: str) -> bool:

@@ -8,7 +8,8 @@ from node.admin.interactions import events
 
 _AGAINST: Final = re.compile(
     r"cancel.*|refund(s|ed)?|return(s|ed|ing)?|void(ed)?|fail(ed|ure)?|declined|rejected|denied|chargeback|fraud.*|expired|"
-    r"abandoned|unavailable|trash(ed)?|deleted|reversed|storn.*|retour.*|erstattet|annul.*|rembours.*|reembols.*|devuelt.*"
+    r"abandoned|unavailable|trash(ed)?|deleted|reversed|e?storn.*|.*retoure?n?|erstattet|.*rück(send|liefer)ung|.*gutschrift|"
+    r"annul.*|rembours.*|reembols.*|devuelt.*|devol[vu].*|recusad.|rechazad.|отмен.*|возвра.*|.*(取消|キャンセル|返品|退款|退货|취소|반품).*"
 )
 _IN_ORDER: Final = frozenset(
     """paid pending processing processed complete completed fulfilled unfulfilled shipped unshipped shipping sent dispatched
@@ -17,7 +18,8 @@ _IN_ORDER: Final = frozenset(
     awaiting payment shipment fulfillment""".split()  # noqa: SIM905
 )
 _FILLERS: Final = frozenset({"wc", "order", "status", "to", "on", "in", "for", "out", "up", "buyer", "customer", "partially"})
-_NEGATIONS: Final = frozenset({"not", "no", "non", "none"})
+_NEGATIONS: Final = frozenset({"not", "no", "non", "none", "partially", "partial"})
+"""After a partial refund, most of an order stands."""
 _FEW_REGIONS: Final = 12
 """Up to this number, codes of two letters may be statuses as well as regions."""
 _US_STATES: Final = frozenset(
@@ -34,11 +36,15 @@ def _words(name: str) -> list[str]:
     return re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).casefold())
 
 
+def has_word_against(value: str) -> bool:
+    return any(map(_AGAINST.fullmatch, _words(value))) or events.is_against(value)
+
+
 def stands(status: str) -> bool | None:
     """Return whether the order with this status stands, or None if the status does not show that. One word such as `returned`
     is enough against it. For it, all words must be known: `Shipped - Lost in Transit` begins well, too."""
     words = _words(status)
-    if any(map(_AGAINST.fullmatch, words)) or events.is_against(status):
+    if has_word_against(status):
         return not _NEGATIONS.isdisjoint(words)
     known = [word for word in words if word not in _FILLERS]
     if status == events.EMPTY or events.event_weight(status) == 1 or (known and _IN_ORDER.issuperset(known)):
@@ -54,14 +60,15 @@ def is_objection(value: str) -> bool | None:
         return False
     if (label := events.label_weight(value)) is not None:
         return label == 1
-    words = _words(value)
-    if any(map(_AGAINST.fullmatch, words)):
-        return _NEGATIONS.isdisjoint(words)
+    if has_word_against(value):
+        return _NEGATIONS.isdisjoint(_words(value))
     return None
 
 
-def are_something_else(names: Collection[str]) -> bool:
-    """Whether the values of a column such as `state` or `result` are regions or measurements."""
+def are_something_else(names: Collection[str], *, has_addresses: bool) -> bool:
+    """Whether the values of a column such as `state` or `result` are regions or measurements. `has_addresses`: the table has a
+    column such as `city`."""
     if all(events.key_of(name) in _US_STATES for name in names):
         return True
-    return len(names) > _FEW_REGIONS and all(stands(name) is None or len(name) == 2 for name in names)
+    may_be_regions = has_addresses or len(names) > _FEW_REGIONS
+    return may_be_regions and all(stands(name) is None or len(name) == 2 for name in names)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from node.admin.interactions import columns
-from node.admin.interactions.options import ReadOptions
+from node.admin.interactions.options import OTHERS, ReadOptions
 from node.admin.interactions.rivals import Judge
 from node.admin.interactions.statistics import NOISE, compare
 from node.admin.tables.cells import filled
@@ -72,6 +72,7 @@ class _Finder:
     def __init__(self, table: Table, reading: ReadOptions) -> None:
         self._table = table
         self._form = reading.time_format
+        self._may_ask = OTHERS not in reading.keep
 
     def column(self, places: tuple[int, ...]) -> TimeColumn:
         table = self._table
@@ -169,4 +170,21 @@ class _Finder:
 
         # Among equally good names, the finer time is better: `click_timestamp` orders the rows within a `click_date`.
         trials.sort(key=lambda one: (one[0].recent < one[0].rows * (1 - NOISE), not one[1], -one[0].different))
-        return trials[0][0].column if trials else None
+        return trials[0][0].column if trials else self._by_cells(judge)
+
+    def _by_cells(self, judge: Judge) -> TimeColumn | None:
+        """Return a column of dates whose name says nothing, or is in another language, if the file follows it in one direction.
+        Raises UnreadableTable if the file follows none."""
+        table = self._table
+        trials = [self._try((place,)) for place in judge.free(columns.with_dates(table))]
+        trials = [one for one in trials if 2 * one.recent > one.rows and one.different > 1]
+        for one in trials:
+            if not one.steps_back or one.steps_back == one.different - 1:
+                return one.column
+
+        trials = [one for one in trials if not self._describes_id(one, judge)]
+        if trials and self._may_ask:
+            options = " or ".join(shlex.join(["--time", table.columns[one.column.places[0]]]) for one in trials)
+            cause = f"{table.name}: does {' or '.join(one.column.name for one in trials)} say when a row happened?"
+            raise UnreadableTable(cause, f"{options} sorts by it, and --time none keeps the order of the file")
+        return None

@@ -1,11 +1,12 @@
 """What the readers of cells have in common."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from node.admin.tables.database import literal
 from node.admin.tables.placeholders import MISSING
+from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table import Cell, Table
 from node.admin.tables.text import ENCODING_ADVICE, UNDECODED
 
@@ -20,6 +21,14 @@ def check_decoded(cell: str) -> None:
     """Raises BadCell."""
     if UNDECODED in cell:
         raise BadCell(f"has bytes that are not text in the file's encoding; {ENCODING_ADVICE}")
+
+
+def require_decoded(where: str, cells: Iterable[Cell]) -> None:
+    """Raise UnreadableTable if a cell has bytes that are no text."""
+    if undecoded := min((cell for cell in cells if cell and UNDECODED in cell), default=None):
+        raise UnreadableTable(
+            f"{where} has bytes that are not text in the file's encoding, as in {undecoded[:40]}", ENCODING_ADVICE
+        )
 
 
 def filled(cell: str) -> str:

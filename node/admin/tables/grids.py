@@ -17,7 +17,7 @@ lazy import openpyxl
 from node.admin.tables.database import Database, literal, literals
 from node.admin.tables.source import Source, UnreadableTable, listed
 from node.admin.tables.table import EXAMPLES, MAX_COLUMNS, SAMPLE, Format, InvalidRows, Location, Part, Wanted, is_header, plain
-from node.admin.tables.text import MAX_LINE, MAX_LINE_BYTES, write_copy
+from node.admin.tables.text import ENCODING_ADVICE, MAX_LINE, MAX_LINE_BYTES, write_copy
 from node.wording import counted
 
 QUOTING: Final = {"double": ('"', '"'), "single": ("'", "'"), "backslash": ('"', "\\"), "none": ("", "")}
@@ -59,6 +59,8 @@ class _Grid(Part):
             self.has_header = _looks_like_header(texts[place], texts[place + 1 :]) if said is None else said
         if len(texts[place]) > MAX_COLUMNS:
             raise UnreadableTable(f"{self.name}: more than {MAX_COLUMNS:,} columns")
+        if self.has_header is not False and re.search("[\udc80-\udcff]", "".join(texts[place])):
+            raise UnreadableTable(f"{self.name}: the header has bytes that are not UTF-8", ENCODING_ADVICE)
 
         if place:
             above = f"{counted(place, self.row_name)} above the table"

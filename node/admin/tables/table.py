@@ -221,9 +221,9 @@ class Table:
         name = self.columns[place]
         return name if name and self.has_header is not False else f"column {place + 1}"
 
-    def sample(self, places: Sequence[int]) -> list[Sequence[Cell]]:
+    def sample(self, places: Sequence[int], count: int = SAMPLE) -> list[Sequence[Cell]]:
         """Return the cells of the first rows."""
-        return self.database.rows(f"SELECT {', '.join(map(self.cell, places))} FROM cells LIMIT {SAMPLE}")
+        return self.database.rows(f"SELECT {', '.join(map(self.cell, places))} FROM cells LIMIT {count}")
 
     def rows(self, places: Sequence[int], watch: Watch = lambda share: None) -> Iterator[tuple[int, Sequence[Cell]]]:
         """Yield the `rowid` and the cells of each row."""

@@ -17,7 +17,7 @@ MAX_LINE_BYTES: Final = 6 * MAX_LINE
 UNDECODED: Final = "\\udc"
 """In a copy, this begins the escape of a byte that is no text in the file's encoding. Such a byte matters only in a cell that is
 used."""
-ENCODING_ADVICE: Final = "name its encoding with --encoding, such as cp1252 for CSV from Excel on a western Windows"
+ENCODING_ADVICE: Final = "name its encoding with --encoding, such as cp1252 (western Windows), cp1251, gbk or cp932"
 _BLOCK: Final = 1 << 18
 
 

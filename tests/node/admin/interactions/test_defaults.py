@@ -60,6 +60,12 @@ def test_the_export_of_one_day_is_sorted_although_day_and_month_are_unclear(surv
     assert survey.rows.dates is None
 
 
+def test_a_column_of_dates_is_known_by_its_cells_if_the_file_follows_it(survey_of):
+    assert learned(survey_of({"受注日": ["2026/01/03", "2026/01/02", "2026/01/01"]}).rows) == [2, 1, 0]
+    with pytest.raises(UnreadableTable, match=r"--time Buchungstag.*--time none"):
+        survey_of({"Buchungstag": ["23.01.2026", "21.01.2026", "22.01.2026"]})
+
+
 def test_times_without_a_year_are_read_unless_they_may_span_the_end_of_one(survey_of):
     pattern = {"time_format": "%b %d %H:%M:%S"}
 
@@ -160,6 +166,7 @@ def test_a_mark_that_is_understood_leaves_out_its_rows(survey_of, name, stands, 
         ("return_status", "", "approved"),
         ("return_date", "", "2026-01-31"),
         ("completed", "1", "0"),
+        ("対応状況", "発送済み", "注文取消し"),
         ("a=b status", "paid", "lost"),
     ],
 )
@@ -185,6 +192,20 @@ def test_several_marks_count_together_with_the_event_types(survey_of):
 
     assert learned(survey.rows) == [0]
     assert survey.facts()["left_out"] == {"status": {"void": 1}, "returned": {"yes": 1}}
+
+
+def test_the_later_lines_of_an_order_have_the_status_and_date_of_its_first(tmp_path):
+    lines = ["Pedido,email,Data,Status,sku", "3,a,2026-01-03,paid,30", "3,a,,,31", "2,b,2026-01-02,Cancelado,20", "2,b,,,21"]
+    (tmp_path / "f").write_text("\n".join([*lines, "1,c,2026-01-01,paid,10"]))
+
+    with ExitStack() as stack:
+        assert learned(Survey(tmp_path / "f", ReadOptions(), stack).rows) == [10, 31, 30]
+
+
+def test_an_order_stands_after_a_partial_refund(survey_of):
+    table = {"Financial Status": ["partially_refunded", "refunded"], "Refunded Amount": ["5.00", "80.00"]}
+
+    assert learned(survey_of(table).rows) == [0]
 
 
 def test_a_status_may_be_ignored_without_the_name_of_its_column(survey_of):
@@ -220,12 +241,13 @@ def test_the_refusal_stays_short_with_many_values(survey_of, count, said):
         {"subscription_status": ["active", "cancelled"]},
         {"status_updated_at": ["2020-01-01", "2020-01-02"]},
         {"returning_customer": ["1", "0"]},
+        {"Estado": ["Bahia", "Pará"], "Cidade": ["Salvador", "Belém"]},
         {"real_estate": ["flat", "house"]},
     ],
     ids=lambda table: next(iter(table)),
 )
 def test_a_column_that_says_nothing_about_its_rows_keeps_all(survey_of, table):
-    (cells,) = table.values()
+    cells, *_ = table.values()
 
     assert survey_of(table).rows.count == len(cells)
 

@@ -234,6 +234,7 @@ def test_rows_with_the_same_time_keep_their_order(read, monkeypatch):
         ("a,b\nc,d\n", {"user": "1", "item": "2"}, "--no-header", {"header": False}, [("a", "b", 1), ("c", "d", 1)]),
         ("user,item,item\n1,2,3\n", {}, "both called 'item'.*--item", {"item": "3"}, [(1, 3, 1)]),
         ("user,title,text\n1,Good,x\n", {}, "items.*--item", {"item": "title"}, [(1, "Good", 1)]),
+        ("会員,item\n1,2\n".encode("cp932"), {"user": "会員"}, "--encoding", {"encoding": "cp932"}, [(1, 2, 1)]),
         (CLEAN.encode("latin-1"), {}, "--encoding", {"encoding": "cp1252"}, ROWS),
         ('user item  plays\n1    Füße  2\n2    a;b"c 1300\n', {}, "--separator", {"separator": " "}, ROWS),
         ('"user" "item" "plays"\n"1" 1 "Füße" 2\n"2" 2 "a;b""c" 1300\n', {}, "--separator", {"separator": " "}, ROWS),
