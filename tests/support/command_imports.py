@@ -15,7 +15,9 @@ from pathlib import Path
 
 NETWORK = {"trio", "cryptography", "structlog", "asyncio"}  # structlog imports asyncio
 SIMULATOR = {"sim.virtual.world", "consensus.bft.core", "cryptography", "numpy", "jinja2"}
-NEVER = {"distributed", "hypothesis", "llvmlite", "matplotlib", "nacl", "numba", "openpyxl", "pyarrow", "pytest", "sqlite3"}
+NEVER = {
+    "distributed", "duckdb", "hypothesis", "llvmlite", "matplotlib", "nacl", "numba", "openpyxl", "pyarrow", "pytest", "sqlite3",
+}  # fmt: skip
 WATCHED = NETWORK | SIMULATOR | NEVER | {"prometheus_client", "rich"}
 
 REAL_CLUSTER = NETWORK | {"prometheus_client", "rich"}
