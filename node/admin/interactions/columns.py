@@ -30,7 +30,7 @@ _MORE_NAMES: Final[dict[str, tuple[str, ...]]] = {
     "user": (
         "customeruniqueid", "buyerid", "shopperid", "email", "customeremail", "clientid", "distinctid", "userpseudoid",
         "anonymousid", "fullvisitorid", "cookieid", "deviceid", "buyerusername", "customernumber", "customerno", "kundennummer",
-        "kundennr",
+        "kundennr", "buyeremail", "billingemail", "emailbilling",
     ),
     "item": (
         "lineitemsku", "productsku", "itemsku", "skuid", "stockcode", "productcode", "itemcode", "variantid", "contentid",
@@ -65,7 +65,7 @@ STATES: Final = (
 _OF_SOMEBODY: Final = "marital|member|subscri|employ|loyalty|account|customer|user|stock|inventory|verif|login|seller|product"
 STATUS_OF_SOMEBODY: Final = f"({_OF_SOMEBODY}).*(status|state)"
 """The status of a customer or of a product says nothing about a row."""
-_STATUS: Final = re.compile(rf"(?!{_OF_SOMEBODY}).*(status|statut(?!e|ory)).*(?<!date)(?<!time)(?<!timestamp)(?<!edat)")
+_STATUS: Final = re.compile(rf"(?!{_OF_SOMEBODY}).*({_WORDS_FOR_STATUS}).*(?<!date)(?<!time)(?<!timestamp)(?<!edat)")
 """Names of columns of statuses, without those that say when a status changed."""
 _PERHAPS_STATUS: Final = re.compile(
     rf"(?!(real)?estate|(ship(ping|to)?|bill(ing|to)?|.*address|geo|store)state|{_OF_SOMEBODY})"
@@ -374,6 +374,6 @@ def _layout(table: Table) -> dict[str, int]:
 
 def _described(table: Table) -> str:
     if table.has_header is not False:
-        return f"the columns are {listed(table.columns)}"
+        return f"the columns are {listed(table.columns, limit=100)}"
     first = next(iter(table.sample(range(len(table.columns)))), ())
     return f"there is no header, so the columns are 1 to {len(table.columns)}; the first {table.row_name} has {listed(first)}"

@@ -132,6 +132,8 @@ class Judge:
             raise self._choice(role, (rival, place), f"{name} is empty in many rows that have {other}")
         if pair.only_second:
             self.notes.append(f"some rows have no {name}, but have {other}; {self._flag(role, rival)} would take that column")
+        if role == "item" and self._has_names(place) and not self._has_names(rival) and pair.second_decides:
+            raise self._choice(role, (rival, place), f"{name} seems to have their names, and {other} their ids")
         if pair.first_decides and pair.second_decides:
             return
 
@@ -146,6 +148,9 @@ class Judge:
         may_be_better = place in doubtful or (columns.is_main_name(other, role) and pair.second > pair.first)
         if may_be_better and not is_related:
             raise self._choice(role, (place, rival), counts)
+
+    def _has_names(self, place: int) -> bool:
+        return _mostly(first_values(self._table, [place])[place], lambda value: " " in value)
 
     def _check_scope(self, role: str, scope: int) -> None:
         """The same id occurs in several shops. The shops of a chain share their products and customers. Tenants do not, and nor

@@ -9,13 +9,14 @@ from node.admin.interactions import events
 _AGAINST: Final = re.compile(
     r"cancel.*|refund(s|ed)?|return(s|ed|ing)?|void(ed)?|fail(ed|ure)?|declined|rejected|denied|chargeback|fraud.*|expired|"
     r"abandoned|unavailable|trash(ed)?|deleted|reversed|e?storn.*|.*retoure?n?|erstattet|.*rück(send|liefer)ung|.*gutschrift|"
-    r"annul.*|rembours.*|reembols.*|devuelt.*|devol[vu].*|recusad.|rechazad.|отмен.*|возвра.*|.*(取消|キャンセル|返品|退款|退货|취소|반품).*"
+    r"(ge)?ann?ul[aeéloi].*|iptal|iade|zwrot.*|"
+    r"rembours.*|reembols.*|devuelt.*|devol[vu].*|recusad.|rechazad.|отмен.*|возвра.*|.*(取消|キャンセル|返品|退款|退货|취소|반품).*"
 )
 _IN_ORDER: Final = frozenset(
     """paid pending processing processed complete completed fulfilled unfulfilled shipped unshipped shipping sent dispatched
     delivered delivery received picked packed ready transit hold invoiced approved authorized accepted confirmed created placed
-    new open active success successful succeeded ok done finished settled captured
-    awaiting payment shipment fulfillment""".split()  # noqa: SIM905
+    new open closed active success successful succeeded ok done finished settled
+    captured awaiting payment shipment fulfillment""".split()  # noqa: SIM905
 )
 _FILLERS: Final = frozenset({"wc", "order", "status", "to", "on", "in", "for", "out", "up", "buyer", "customer", "partially"})
 _NEGATIONS: Final = frozenset({"not", "no", "non", "none", "partially", "partial"})
@@ -33,7 +34,7 @@ _US_STATES: Final = frozenset(
 
 
 def _words(name: str) -> list[str]:
-    return re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).casefold())
+    return re.findall(r"[^\W_]+", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", name).replace("İ", "i").casefold())
 
 
 def has_word_against(value: str) -> bool:

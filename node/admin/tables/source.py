@@ -200,6 +200,6 @@ class Source:
         return self.member
 
 
-def listed(names: Sequence[object]) -> str:
+def listed(names: Sequence[object], limit: int = 30) -> str:
     """Return names or cells for a message, cut off where they are many or long."""
-    return (", ".join(str(name)[:60] for name in names[:30]) or "(none)") + (", ..." if len(names) > 30 else "")
+    return (", ".join(str(name)[:60] for name in names[:limit]) or "(none)") + (", ..." if len(names) > limit else "")

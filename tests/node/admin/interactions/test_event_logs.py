@@ -125,6 +125,7 @@ LATE = [(n % 9, n % 7) for n in range(300)]
         ("user,item,date,time\n1,1,2020-01-01,10:00\n", {"time": "time"}, r"--time date\+time", {"time": "date+time"}),
         (TWO_SHOPS, {}, r"--item shop_id\+item_id or --item item_id", {"item": "shop_id+item_id"}),
         ("user_id,user_pseudo_id,item\n1,a,1\n,b,2\n", {}, "--user user_pseudo_id or", {"user": "user_pseudo_id"}),
+        ("user,Item,SKU\n1,Green Tea,7\n2,Green Tea,7\n", {}, "--item SKU or", {"item": "SKU"}),
         ("user,tenant,item\n1,a,1\n1,b,2\n", {}, r"--user tenant\+user or", {"user": "tenant+user"}),
         (table("user,item_id,variant", ((1, n, n % 3) for n in range(1000))), {}, "no item_id occurs twice", {"item": "variant"}),
         ("user,item,value,quantity\n1,1,20,2\n", {}, "--value value or --value quantity", {"value": "quantity"}),
