@@ -62,6 +62,7 @@ STATES: Final = (
     "activity", "feedback", "verb",
 )  # fmt: skip
 """Names of columns that hold event types only if their words show it."""
+_WORDS_FOR_STATUS: Final = "status|statut(?!e|ory)|statü|durumu|статус|状態|状況|状态|狀態|상태"
 _OF_SOMEBODY: Final = "marital|member|subscri|employ|loyalty|account|customer|user|stock|inventory|verif|login|seller|product"
 STATUS_OF_SOMEBODY: Final = f"({_OF_SOMEBODY}).*(status|state)"
 """The status of a customer or of a product says nothing about a row."""
