@@ -76,10 +76,11 @@ class Rows:
         self.dates = log.dates
         """The earliest and the latest time of the log, in microseconds. None if it has no sure dates."""
 
-        self._which = "is_used"
+        self._within = "true"
         if ranges is not None:
-            within = [f"rowid >= {one.start} AND rowid < {one.stop}" for one in ranges]
-            self._which += f" AND ({' OR '.join(within) or 'false'})"
+            each = [f"rowid >= {one.start} AND rowid < {one.stop}" for one in ranges]
+            self._within = f"({' OR '.join(each) or 'false'})"
+        self._which = f"is_used AND {self._within}"
 
         self._has_user, self._has_item = np.zeros(len(log.users), bool), np.zeros(len(log.items), bool)
         self.count = 0
@@ -127,9 +128,10 @@ class Rows:
             yield RowColumns(users[found["user"]], items[found["item"]], found["value"], found["time"])
 
     def as_written(self, *, by_time: bool, unfiltered: bool) -> Iterator[list[tuple[int, Id, Id, int]]]:
-        """Yield chunks of (position, user, item, value) for the whole log. `by_time`: sort them, and keep the order of equal
-        times. `unfiltered`: include the rows that their status or a recognised rating leaves out."""
-        which, order = "value != 0" if unfiltered else "is_used", "time, rowid" if by_time else "rowid"
+        """Yield chunks of (position, user, item, value). `by_time`: sort them, and keep the order of equal times.
+        `unfiltered`: include the rows that their status or a recognised rating leaves out."""
+        which = f"{'value != 0' if unfiltered else 'is_used'} AND {self._within}"
+        order = "time, rowid" if by_time else "rowid"
         name = self._copy("rowid AS position, user, item, value", which, order)
         for found in self._fetch(name, "*", self.total):
             rows = ((position, *row) for position, row in zip(found["position"].tolist(), self._with_ids(found), strict=True))

@@ -8,7 +8,7 @@ import trio
 from node.admin import progress
 from node.admin.errors import FAILED, ClusterError
 from node.admin.interactions.rows import Rows
-from node.admin.model.import_plan import Plan, Planner, Step
+from node.admin.model.import_plan import ChangedTable, Plan, Planner, Step
 from node.admin.model.import_records import History, NotAllUpgraded, read_history, store
 from node.admin.model.importing import (
     PAUSE_S,
@@ -20,6 +20,7 @@ from node.admin.model.importing import (
     set_titles,
     unlearned,
 )
+from node.admin.model.seen_rows import has_seen_oldest
 from node.io.client.client import Client
 from node.ranking.ids import Id
 from node.ranking.switching import NEEDS_MODEL_2
@@ -78,6 +79,7 @@ class ImportJob:
         """Return False if the history has changed, so that the plan no longer holds."""
         if plan.steps:
             await self._check_model(plan.steps)
+            await self._check_unrecorded(plan.steps[0], history)
         for step in plan.steps:
             if step.record is not None and not await store(self._client, history, step.source, step.record, self._switched):
                 return False
@@ -97,6 +99,17 @@ class ImportJob:
         users, items = {*step.rows.users for step in steps}, {*step.rows.items for step in steps}
         for statement in await check_room(self._client, users, items):
             self._tell(statement)
+
+    async def _check_unrecorded(self, step: Step, history: History) -> None:
+        """Refuse a table that is new by its hashes, although the model knows its rows from an import without a record."""
+        is_all_new = step.record is not None and step.count == self._rows.count
+        # The files of a shop whose customers only repeat their orders look the same. Its owner has to say so only once.
+        is_settled = self._again or any(earlier.record.is_again for earlier in history.imports)
+        if is_all_new and not is_settled and history.without_records() and await has_seen_oldest(self._client, self._rows):
+            raise ChangedTable(
+                "the model has seen its oldest rows, so release 0.8.0 has probably imported them, but the table has changed or "
+                "is now read in another way. You can import the new rows as a file of their own"
+            )
 
     def _switched(self) -> None:
         self._tell("the cluster now keeps records of its imports, so its nodes cannot go back to release 0.8.0")

@@ -189,6 +189,8 @@ def test_a_dry_run_shows_the_rows_of_standard_input_without_a_cluster(tmp_path):
         "import",
         "-",
         "--dry-run",
+        "--separator",
+        "::",
         "--min-rating",
         "3",
         "--time",

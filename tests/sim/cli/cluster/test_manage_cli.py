@@ -169,7 +169,7 @@ def test_factors_from_elsewhere_rank_and_what_export_writes_loads(cluster):
     items = write("i.parquet", id=["=a", "b"], v0=[2.5, -1.0], v1=[-0.5, 3.0], title=["-A-", None])
     for columns, why in (
         ({"id": [1, 1], "v0": [0, 0], "v1": [0, 0]}, "row 2: the id 1 has an earlier row"),
-        ({"id": [1], "v0": [float("nan")], "v1": [0]}, "row 1: v0 is nan"),
+        ({"id": [1], "v0": [float("nan")], "v1": [0]}, "row 1: v0 is missing"),
         ({"id": [1], "v0": [0], "v2": [0]}, "v1 is missing"),
         ({"id": [1], "vector": [[0.0] * 5]}, "the same number of factors"),
         ({"item": [1], "v0": [0]}, "need the column id"),

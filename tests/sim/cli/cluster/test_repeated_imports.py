@@ -9,6 +9,7 @@ from cluster_cli import Cli
 
 from node.admin.model import import_job, import_records, requests
 from node.admin.model.importing import model_stats
+from node.ranking import commands
 from sim.local import access
 from sim.script import LocalCluster
 
@@ -60,6 +61,21 @@ def test_only_an_upgraded_cluster_needs_all_nodes_for_its_first_import(tmp_path,
 
         assert grown == 1 - code
         assert ("n3 (start it)" in result.get("error", "")) == bool(code)
+
+
+def test_a_table_of_release_0_8_0_that_has_changed_is_refused_and_another_one_is_not(tmp_path):
+    users, items = list(range(1, 61)), [user % 7 for user in range(1, 61)]
+    changed, other = tmp_path / "changed.csv", tmp_path / "other.csv"
+    changed.write_text("user,item\n" + "".join(f"{user},{user % 7}\n" for user in reversed(users[5:])))
+    other.write_text("user,item\n" + "".join(f"{user},{(user + 1) % 7}\n" for user in users))
+    with LocalCluster(tmp_path / "c", nodes=1) as cluster, cluster.client() as client:
+        client.submit(commands.import_rows("rows/without-a-record", 0, users, items))
+
+        result, grown = imported(cluster, changed, code=2)
+
+        assert "--again" in result["error"]
+        assert grown == 0
+        assert imported(cluster, other)[1] == len(users)
 
 
 def test_a_frozen_model_takes_no_new_rows(cluster, tmp_path):
