@@ -1,10 +1,11 @@
 """Orders with a line for each product. Many shops write an order's status, date and customer only in its first line."""
 
+from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
 from node.admin.interactions import columns
-from node.admin.tables.table import Table
+from node.admin.tables.table import Cell, Table
 
 SAMPLE_ROWS: Final = 2000
 _NAMES_OF_ORDERS: Final = ("orderid", "ordernumber", "name")
@@ -16,7 +17,8 @@ def complete_orders(table: Table) -> None:
     """Copy what belongs to an order from its first line to the others, if the table has that layout."""
     order = next(iter(columns.named(table, _NAMES_OF_ORDERS)), 0)
     rows = table.sample(range(len(table.columns)), SAMPLE_ROWS)
-    firsts, later = rows[:1], []
+    firsts = rows[:1]
+    later: list[Sequence[Cell]] = []
     for before, row in pairwise(rows):
         (later if row[order] is not None and row[order] == before[order] else firsts).append(row)
 

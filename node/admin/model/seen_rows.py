@@ -1,5 +1,5 @@
-"""Asks the model whether it knows the rows of a table. That is the only sign of an import of release 0.8.0 whose table has changed
-since, or is now read in another way (`unrecorded.py`)."""
+"""Asks the model whether it knows the rows of a table. That is the only sign of an import of release 0.8.0 whose table has
+changed since, or is now read in another way (`unrecorded.py`)."""
 
 from functools import partial
 from typing import Final
