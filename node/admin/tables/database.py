@@ -15,6 +15,7 @@ from node import system
 
 MEMORY_MB: Final = 400
 """DuckDB moves what exceeds this to the folder."""
+_COLUMN_MB: Final = 0.5
 MAX_THREADS: Final = 4
 """Each thread needs its own buffers."""
 _PREFIX: Final = "ridethrough-table-"
@@ -46,6 +47,10 @@ class Database:
         self._connection = stack.enter_context(duckdb.connect(config=settings))
         self.run("SET enable_progress_bar = false; SET TimeZone = 'UTC'")
         self.run(f"SET allowed_directories = [{literal(str(self._folder))}]; SET enable_external_access = false")
+
+    def make_room_for(self, columns: int) -> None:
+        """Each column of a table takes buffers, however few rows it has."""
+        self.run(f"SET memory_limit = '{MEMORY_MB + columns * _COLUMN_MB:.0f}MB'")
 
     def new_name(self) -> str:
         """Return a name that no table has."""

@@ -32,6 +32,9 @@ MAX_SHEET_BYTES: Final = 1 << 30
 _DATA: Final = re.compile(r"[-+]?\d[\d.,:/ TZ+-]*")
 """A number or a time, which is no name of a column."""
 _QUOTE_ADVICE: Final = 'close or double it, or give --quote none if nothing is quoted, or --quote backslash for \\"'
+_TESTED_COLUMNS: Final = 100
+"""The database limits the depth of an expression."""
+_SNIFFED_CHARACTERS: Final = 2000
 _EXACT_FLOATS: Final = 1e15
 
 type Record = tuple[int, list[str]]
@@ -84,12 +87,15 @@ class _Grid(Part):
     def check(self, rows: str, count: int) -> list[int]:
         """Find empty rows, and the headers of files that were appended."""
         cells = [f"c{place}" for place in range(len(self.columns))]
+        # Nearly every row of data has a cell that begins with a digit, and so is spared the costly tests.
+        no_numbers = " AND ".join(f"coalesce({cell} NOT BETWEEN '0' AND ':', true)" for cell in cells[:_TESTED_COLUMNS])
+        if not self._database.rows(f"SELECT 1 FROM {rows} WHERE {no_numbers} LIMIT 1"):
+            return []
+
         names = {plain(name) for name in self.columns if self.has_header is not False}.union(*self._wanted) - {""}
         plain_cells = f"[regexp_replace(lower(cell), '[^\\pL\\pN]', '', 'g') FOR cell IN [{', '.join(cells)}]]"
         has_names = f"len(list_intersect({plain_cells}, {literals(names)})) >= {min(2, len(cells))}"
         is_blank = f"NOT regexp_matches(concat({', '.join(cells)}), '[\\pL\\pN]')"
-        # Nearly every row of data fails one of the cheap tests, and so is spared the costly ones.
-        no_numbers = " AND ".join(f"coalesce({cell} NOT BETWEEN '0' AND ':', true)" for cell in cells[:100])
         no_digits = f"NOT regexp_matches(concat({', '.join(cells[:2])}), '\\d')"
         is_odd = f"CASE WHEN {no_numbers} THEN CASE WHEN {no_digits} THEN {is_blank} OR {has_names} END END"
 
@@ -147,7 +153,7 @@ class Delimited(_Grid):
     def _dialect(self, lines: list[str], separator: str | None, form: Format) -> tuple[str, str]:
         """Return the separator and the quoting. The header alone shows them best, because it has no titles and no numbers."""
         headers = [line for line in lines if is_header(re.split(r"[,;\t|]", line), self._wanted)]
-        text = "".join(headers[:1] or filter(str.strip, lines))
+        text = headers[0][:_SNIFFED_CHARACTERS] if headers else "".join(filter(str.strip, lines))
         write_copy([text], self._copy)
         sniffed = f"sniff_csv({literal(str(self._copy))}, all_varchar = true, comment = '', ignore_errors = true)"
         separator = separator or self._database.value(f"SELECT Delimiter FROM {sniffed}")
@@ -227,7 +233,7 @@ class Delimited(_Grid):
     def _check_line_breaks(self, rows: str) -> None:
         """Raise UnreadableTable if two stray quotation marks have made one row of lines that each look like a row."""
         separator, width = literal(self.separator), len(self.columns)
-        whole = f" || {separator} || ".join(f"coalesce(c{place}, '')" for place in range(min(width, 100)))
+        whole = f" || {separator} || ".join(f"coalesce(c{place}, '')" for place in range(min(width, _TESTED_COLUMNS)))
         has_width = f"len(string_split(line, {separator})) = {width}"
         first_field = f"trim(split_part(line, {separator}, 1))"
         begins_alike = f"NOT contains({first_field}, ' ') AND regexp_matches({first_field}, '\\d') = regexp_matches(c0, '\\d')"

@@ -7,6 +7,7 @@ Each field of an object is a column, named by its path: `user.id`. The fields of
 import json
 import shutil
 from collections.abc import Iterator
+from functools import reduce
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
@@ -19,6 +20,7 @@ MAX_DEPTH: Final = 8
 """Maximum steps of a path. What lies deeper stays JSON."""
 MAX_KEYS: Final = 1000
 """An object within a row that has more different keys is keyed by ids, and stays JSON."""
+MAX_STRUCTURES: Final = 50_000
 _EXACT_BELOW: Final = {"FLOAT": 1 << 24, "DOUBLE": 10**15}
 """Type -> the size from which its numbers may be integers that have lost digits."""
 
@@ -47,7 +49,7 @@ def _pointer(path: tuple[str, ...]) -> str:
 
 
 def _fields(structure: Any, path: tuple[str, ...], *, in_list: bool = False) -> Iterator[_Field]:
-    """Yield the fields below a path. `structure`: what DuckDB's `json_group_structure` has found there."""
+    """Yield the fields below a path. `structure`: what `_structure` has found there."""
     is_object = isinstance(structure, dict) and (not path or len(structure) <= MAX_KEYS)
     is_list_of_objects = isinstance(structure, list) and isinstance(structure[0], dict)
     if is_object and len(path) < MAX_DEPTH:
@@ -60,12 +62,28 @@ def _fields(structure: Any, path: tuple[str, ...], *, in_list: bool = False) -> 
         yield _Field(path)
 
 
-def _structure(name: str, database: Database, query: str) -> Any:
-    """Reads all documents, because the last may be the first with some key. `query` has them as `document`."""
+def _structure(part: Part, database: Database, query: str) -> Any:
+    """Return what all documents together have, because the last may be the first with some key. `query` has them as `document`.
+    `json_group_structure` would do this, but keeps every document in memory."""
+    each = f"SELECT json_structure(document)::VARCHAR AS structure FROM ({query})"
+    found = database.rows(f"SELECT structure FROM ({each}) GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT {MAX_STRUCTURES}")
+    if len(found) == MAX_STRUCTURES:
+        part.notes.append(f"the rows have over {MAX_STRUCTURES:,} different sets of keys; keys of the rarest sets are not read")
     try:
-        return json.loads(database.value(f"SELECT json_group_structure(document::JSON) FROM ({query})") or "null")
+        return reduce(_merged, (json.loads(text) for (text,) in found), None)
     except RecursionError:
-        raise UnreadableTable(f"{name}: a row is nested too deeply") from None
+        raise UnreadableTable(f"{part.name}: a row is nested too deeply") from None
+
+
+def _merged(known: Any, other: Any) -> Any:
+    """Add one structure to another. An object or a list counts for more than a plain value in its place, which is often null."""
+    if isinstance(known, dict) and isinstance(other, dict):
+        for key, inner in other.items():
+            known[key] = _merged(known.get(key), inner)
+        return known
+    if isinstance(known, list) and isinstance(other, list):
+        return [_merged(known[0], other[0])]
+    return known if isinstance(known, dict | list) else other
 
 
 def _extracted(document: str, fields: list[_Field]) -> str:
@@ -93,7 +111,7 @@ class JsonLines(Part):
         self._skipped: list[int] = []
         """The numbers of the lines without an object."""
 
-        structure = _structure(name, database, self._objects)
+        structure = _structure(self, database, self._objects)
         if not isinstance(structure, dict):
             raise UnreadableTable(f"{name}, line 1: the line is not a JSON object, or is nested too deeply")
         self._fields = list(islice(_fields(structure, ()), MAX_COLUMNS + 1))
@@ -149,7 +167,7 @@ class Parquet(Part):
                 self._cells.append(_as_text(column, kind))
                 continue
             document = f"json_object({literal(name)}, {column})"
-            structure = _structure(self.name, database, f"SELECT {document} AS document FROM {self._file}")
+            structure = _structure(self, database, f"SELECT {document} AS document FROM {self._file}")
             fields = [field for field in _fields(structure, ()) if field.path]
             self.columns += [field.name for field in fields]
             self._cells += [field.cell(f"{_extracted(document, fields)}[{at + 1}]") for at, field in enumerate(fields)]

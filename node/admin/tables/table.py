@@ -167,6 +167,8 @@ class Table:
 
     def _add_columns(self, known: int) -> None:
         new = [f"{self.cell(place)} VARCHAR" for place in range(known, len(self.columns))]
+        if new:
+            self.database.make_room_for(len(self.columns))
         if not self._parts:
             self.database.run(f"CREATE TABLE cells ({', '.join(new)})")
             return

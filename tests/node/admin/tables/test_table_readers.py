@@ -12,6 +12,7 @@ from pyarrow import parquet
 
 from node.admin.interactions.options import ReadOptions
 from node.admin.interactions.reader import Survey
+from node.admin.tables import database
 from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table import Format
 
@@ -137,6 +138,14 @@ def test_nested_fields_are_columns_and_each_element_of_a_list_is_a_row(read, wri
     assert [[location.number for location in one.first] for one in found.invalid] == [[2], [3, 4]]
     with pytest.raises(UnreadableTable, match="different lists"):
         read(write([{"a": [{"x": 1}], "b": [{"x": 2}]}]), user="a[].x", item="b[].x")
+
+
+@pytest.mark.medium
+def test_the_keys_of_many_objects_are_found_in_bounded_memory(read, monkeypatch):
+    monkeypatch.setattr(database, "MEMORY_MB", 150)
+    line = json.dumps({"user": 1, "item": 2, "context": dict.fromkeys("abcdefgh", "x")}) + "\n"
+
+    assert read(line * 100_000)[0].rows.count == 100_000
 
 
 def test_the_keys_of_a_map_in_parquet_are_columns(read):
