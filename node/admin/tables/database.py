@@ -12,6 +12,7 @@ from typing import Any, Final
 lazy import duckdb
 
 from node import system
+from node.io.file_lookup import glob
 
 MEMORY_MB: Final = 400
 """DuckDB moves what exceeds this to the folder."""
@@ -32,7 +33,8 @@ class Database:
 
     def __init__(self, stack: ExitStack) -> None:
         """`stack` removes the database and its folder."""
-        _remove_abandoned_folders()
+        with suppress(OSError):  # the folder for temporary files need not be readable
+            _remove_abandoned_folders()
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=_PREFIX)))
         stack.enter_context(system.locked(self._folder))
         self._numbers = count()
@@ -117,7 +119,7 @@ def _first_line(error: Exception) -> str:
 
 def _remove_abandoned_folders() -> None:
     """Remove the users' data that a killed process has left."""
-    for folder in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
+    for folder in glob(Path(tempfile.gettempdir()), f"{_PREFIX}*"):
         with suppress(OSError), system.locked(folder, wait=False) as status:
             if time.time_ns() - status.st_mtime_ns > _LOCKED_WITHIN_S * 1_000_000_000:
                 shutil.rmtree(folder)

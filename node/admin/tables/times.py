@@ -160,11 +160,12 @@ class Times:
 
 
 def read_times(texts: Sequence[str]) -> list[int | None]:
-    """Return the times of texts that belong together, and None for one that is no time. Raises UnreadableTable and OSError."""
+    """Return the times of texts that belong together, and None for one that is no clear date. Raises UnreadableTable and OSError."""
     with ExitStack() as stack:
         database = Database(stack)
         database.run(f"CREATE TABLE cells AS SELECT unnest(json_extract_string({literal(json.dumps(texts))}, '$[*]')) AS cell")
-        return [time_us for (time_us,) in database.rows(f"SELECT {Times('', database, 'cell', None).sql} FROM cells")]
+        times = Times("", database, "cell", None)
+        return [time_us if times.are_dates else None for (time_us,) in database.rows(f"SELECT {times.sql} FROM cells")]
 
 
 def _ranks(dates: list[date]) -> list[int]:

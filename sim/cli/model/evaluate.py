@@ -13,12 +13,13 @@ from node.admin.errors import ClusterError
 from node.admin.interactions.reader import Survey
 from node.admin.tables.source import UnreadableTable
 from node.io.file_lookup import exists
+from node.io.terminal import echo
 from node.ranking import ModelSettings
 from node.ranking.settings import FORGETTING_KEY, MODEL, RULES, STEADY_FORGETTING
 from node.ranking.switching import split_model, split_rules
 from sim.cli import tables
 from sim.cli.cluster import model_settings
-from sim.cli.cluster.options import runnable, say, show, without_cluster
+from sim.cli.cluster.options import runnable, say, show, wants_json, without_cluster
 from sim.cli.model import floods
 from sim.cli.model.reading import read, reading_of, reading_options, step
 from sim.workload.stream import DataError
@@ -126,8 +127,7 @@ def evaluate(
         if share >= floods.MANY:
             notes.append(f"{label}: {floods.warning(share, '--compare allowance=65536 shows the quality without the rule')}")
     _show(result)
-    for note in notes:
-        say(note)
+    _tell(notes)
     if not no_plot:
         draw(result, Path(name).name, plot)
         say(f"plot: {plot}")
@@ -164,8 +164,15 @@ def _describe(survey: Survey, skip_invalid: bool) -> None:
         raise UnreadableTable(f"{survey.table.name}: {'; '.join(survey.reasons())}. With --skip-invalid, the other rows are used")
     if "time" not in survey.roles:
         survey.notes.append("no column has times, so the rows are taken in the order of the file")
-    for line in survey.describe() + survey.notes:
+    for line in survey.describe():
         say(line)
+    _tell(survey.notes)
+
+
+def _tell(notes: list[str]) -> None:
+    """With --json, they go to standard error, because programs' logs are read by people."""
+    for note in notes:
+        echo(note, err=wants_json())
 
 
 def _show(result: Evaluation) -> None:

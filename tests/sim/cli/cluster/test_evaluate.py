@@ -72,7 +72,7 @@ def test_an_order_by_item_within_one_time_gives_nothing_away(cli: Cli) -> None:
         lines = [f"{user},{ids[(user * 7 % 150) + step]},{user}\n" for user in range(60) for step in range(50)]
         Path("runs.csv").write_text("user,item,time\n" + "".join(lines))
         done = cli.inside("evaluate", "runs.csv", "--no-plot", "--questions", "300", "--json")
-        assert ("they are shuffled" in done.stderr) == (ids is not names)
+        assert ("are shuffled" in done.stderr) == (ids is not names)
         figures.append(json.loads(done.stdout)["scores"][0]["ndcg_at_10"])
     assert figures[0]["high"] < figures[1]["low"]
 
