@@ -546,8 +546,9 @@ def _allowed(topology: Topology, options: Options) -> list[str]:
         known = [name for name in known if name not in plan_kinds("raft only") or name in possible]
     known = [name for name in known if name not in plan_kinds("changes the committee")]
     if not options.kinds:
-        known = [name for name in known if name not in (*plan_kinds("on request"), *subjects.protocol(options.protocol).left_out)]
-        known = [name for name in known if name not in _beyond_declared_drift(options.protocol)]
+        left_out = {*plan_kinds("on request"), *subjects.protocol(options.protocol).left_out}
+        left_out |= {*_beyond_declared_drift(options.protocol)}
+        known = [name for name in known if name not in left_out]
     if not topology.liars:
         known = [name for name in known if not KINDS[name].lies]
     if not topology.damageable:
