@@ -129,11 +129,13 @@ class Erasure:
 
     # ------------------------------------------------------------------------------------------------ the steps
 
+    def was_ever_asked(self) -> bool:
+        return bool(self.due_index or self._state.erasing_index)
+
     def look(self, view: CoreView, quarantined: bool, now: int, out: Out, effects: Effects) -> None:
-        """Do the next step if it is due. To be called several times a second. The caller then carries out `out`."""
+        """Do the next step if it is due. To be called several times a second, from when `was_ever_asked` holds. The caller then
+        carries out `out`."""
         self._note(self._state.erasing_index)
-        if not self.due_index:
-            return
         if now >= self._remind_at:
             self._remind_at = now + REMINDER_US
             reminder = ErasureDue(self.due_index)

@@ -1072,8 +1072,9 @@ class Replica:
         if self.stopping:
             return
         self._archive.limit(self._effects)
-        self.erasure.look(view, bool(self.quarantined), now, self._out, self._effects)
-        self._carry_out(now)
+        if self.erasure.was_ever_asked():
+            self.erasure.look(view, bool(self.quarantined), now, self._out, self._effects)
+            self._carry_out(now)
 
     def _snapshot_job_done(self, number: int, now: int) -> None:
         """Handle the end of disk job `number`, if it wrote a snapshot: tell the core, and restore the state from it if it was

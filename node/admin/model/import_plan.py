@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
 
-import numpy as np
+lazy import numpy as np
 
 from node.admin.interactions.rows import Rows
 from node.admin.model import recognition, unrecorded

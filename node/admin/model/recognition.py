@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-import numpy as np
+lazy import numpy as np
 
 from node.admin.model.import_records import EarlierImport, Extent
 from node.admin.model.row_hashes import Positions, RowHashes

@@ -8,7 +8,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-import numpy as np
+lazy import numpy as np
 
 from node.admin.model.import_records import EarlierImport, Extent
 from node.admin.model.recognition import Found, latest_with_name, routine_extents

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 import msgpack
-import numpy as np
+lazy import numpy as np
 
 from node.admin.model.row_hashes import Positions
 from node.ranking.queries import source_key

@@ -160,7 +160,7 @@ class Times:
 
 
 def read_times(texts: Sequence[str]) -> list[int | None]:
-    """Return the times of texts that belong together, and None for one that is no clear date. Raises UnreadableTable and OSError."""
+    """Return the times of texts that belong together, and None for an unclear one. Raises UnreadableTable and OSError."""
     with ExitStack() as stack:
         database = Database(stack)
         database.run(f"CREATE TABLE cells AS SELECT unnest(json_extract_string({literal(json.dumps(texts))}, '$[*]')) AS cell")

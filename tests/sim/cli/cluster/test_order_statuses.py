@@ -1,7 +1,8 @@
-"""Tests of how the commands show a column of statuses that they do not use."""
+"""Tests what the commands say about a column of statuses."""
 
 import csv
 import json
+import re
 import shlex
 from pathlib import Path
 from random import Random
@@ -30,30 +31,29 @@ def cli(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "command", [("import", "--dry-run"), ("evaluate", "--no-plot", "--questions", "10")], ids=lambda one: one[0]
 )
-def test_the_warning_is_printed_and_is_in_the_json(cli, command):
+def test_cancelled_orders_are_left_out_and_counted(cli, command):
     write_orders("status", "wc-cancelled")
 
-    done = cli.inside(*command, "orders.csv", "--json")
+    done = cli.inside(*command, "orders.csv")
 
-    assert "wc-cancelled (60)" in done.stderr
-    assert "wc-cancelled (60)" in json.loads(done.stdout)["warnings"][0]
+    assert "wc-cancelled (60)" in done.stdout
 
 
 @pytest.mark.parametrize(
     ("column", "bad"),
     [
-        ("Financial Status", "Shipped - Returned to Seller"),
+        ("Financial Status", "Shipped - Eaten by Goats"),
         ("buyer's status", "-lost, or $(stolen)=2"),
-        ("status\x1b[2J", "void\x1b[31m\nwarning: red"),
+        ("status\x1b[2J", "stolen\x1b[31m\nwarning: red"),
     ],
     ids=["spaces", "signs", "control characters"],
 )
-def test_the_printed_options_leave_out_the_rows(cli, column, bad):
+def test_the_option_in_a_refusal_leaves_out_the_rows(cli, column, bad):
     write_orders(column, bad)
-    (warning,) = cli.inside("import", "orders.csv", "--dry-run").stderr.splitlines()
-    options = shlex.split(warning.partition("as in: ")[2])
+    (refusal,) = cli.inside("import", "orders.csv", "--dry-run", code=2).stderr.splitlines()
+    options = shlex.split(re.search("as in (.*), with commas", refusal)[1])
 
     result = json.loads(cli.inside("import", "orders.csv", "--dry-run", "--json", *options).stdout)
 
-    assert warning.isprintable()
-    assert (result["rows"], result["warnings"]) == (GOOD_ROWS, [])
+    assert refusal.isprintable()
+    assert result["rows"] == GOOD_ROWS
