@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: ${{ fromJSON(github.event_name == 'schedule' && '["hunt"]' || '["gate", "seeds", "manual", "deployed", "systems", "rest"]') }}
+        part: ${{ fromJSON(github.event_name == 'schedule' && '["hunt"]' || '["gate", "studies", "seeds", "manual", "deployed", "systems", "rest"]') }}
     # .ci/run installs Debian 12's packages. The tests mount loop devices and make network namespaces.
     container:
       image: python:3.15-bookworm
