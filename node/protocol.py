@@ -75,6 +75,9 @@ class Rights(IntEnum):
     node's configuration names."""
 
 
+_ALL_RIGHTS: Final = int(Rights.OPERATOR)
+
+
 class Consistency(IntEnum):
     """How up to date the answer to a query must be.
 
@@ -562,7 +565,7 @@ class FromClient:
     tunnel: int
     number: int
     body: bytes
-    rights: int = int(Rights.OPERATOR)
+    rights: int = _ALL_RIGHTS
 
 
 @register(51)
