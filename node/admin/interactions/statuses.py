@@ -41,12 +41,21 @@ def has_word_against(value: str) -> bool:
     return any(map(_AGAINST.fullmatch, _words(value))) or events.is_against(value)
 
 
+def _is_negated(value: str) -> bool | None:
+    """Return whether the word against a row is taken back, as in `not returned`. None: the negation may belong to another word,
+    as in `Cancelled - No Payment`."""
+    words = [word for word in _words(value) if word in _NEGATIONS or word not in _FILLERS]
+    if _NEGATIONS.isdisjoint(words) or not any(map(_AGAINST.fullmatch, words)):
+        return False
+    return True if len(words) == 2 else None
+
+
 def stands(status: str) -> bool | None:
     """Return whether the order with this status stands, or None if the status does not show that. One word such as `returned`
     is enough against it. For it, all words must be known: `Shipped - Lost in Transit` begins well, too."""
     words = _words(status)
     if has_word_against(status):
-        return not _NEGATIONS.isdisjoint(words)
+        return _is_negated(status)
     known = [word for word in words if word not in _FILLERS]
     if status == events.EMPTY or events.event_weight(status) == 1 or (known and _IN_ORDER.issuperset(known)):
         return True
@@ -62,7 +71,8 @@ def is_objection(value: str) -> bool | None:
     if (label := events.label_weight(value)) is not None:
         return label == 1
     if has_word_against(value):
-        return _NEGATIONS.isdisjoint(_words(value))
+        is_negated = _is_negated(value)
+        return None if is_negated is None else not is_negated
     return None
 
 

@@ -209,6 +209,17 @@ def test_an_order_stands_after_a_partial_refund(survey_of):
     assert learned(survey_of(table).rows) == [0]
 
 
+@pytest.mark.parametrize("column", ["status", "refund_status"])
+@pytest.mark.parametrize("value", ["Cancelled - No Payment", "Returned - not as described", "No stock, refunded"])
+def test_a_negation_that_may_belong_to_another_word_does_not_keep_a_row(survey_of, column, value):
+    with pytest.raises(UnreadableTable, match="--ignore"):
+        survey_of({column: ["", value, ""]})
+
+
+def test_the_status_not_interested_is_no_negation(survey_of):
+    assert learned(survey_of({"status": ["paid", "not interested", "not returned"]}).rows) == [0, 2]
+
+
 def test_a_status_may_be_ignored_without_the_name_of_its_column(survey_of):
     assert learned(survey_of({"status": ["versandt", "verloren"]}, weights={"verloren": 0}).rows) == [0]
 
